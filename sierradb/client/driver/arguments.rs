@@ -6,18 +6,27 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sierradb_client::PartitionId;
 use sierradb_client::store::{
-    ExpectedVersion, Filter, GroupOptions, GroupUpdate, Model, NewEvent, Options, Position,
+    ExpectedVersion, Filter, GroupOptions, GroupUpdate, NewEvent, Options, Position,
     ReadAllOptions, ReadOptions, Selector, Start, WorkerOptions,
 };
 
 #[derive(Serialize, Deserialize, PartialEq)]
 pub(crate) enum Bank {
-    Deposited { amount: i64 },
-    Withdrawn { amount: i64 },
+    Deposited {
+        amount: i64,
+    },
+    Withdrawn {
+        amount: i64,
+    },
+    /// Only the custom codec knows this old type.
+    #[serde(skip)]
+    Credited {
+        cents: i64,
+    },
 }
 
 /// Applies the optional arguments of a call to a builder.
-trait Builder: Sized {
+pub(crate) trait Builder: Sized {
     fn with<T>(self, values: impl IntoIterator<Item = T>, set: impl Fn(Self, T) -> Self) -> Self {
         values.into_iter().fold(self, set)
     }
@@ -52,15 +61,17 @@ pub(crate) fn connect(call: &Value) -> Options {
         .with(call["password"].as_str(), |it, password| it.login(username, password))
         .with(seconds(&call["timeout"]), Options::timeout)
         .with(call["route"].as_bool(), Options::route)
+        .with(call["ca_file"].as_str(), trust)
 }
 
-pub(crate) fn model(call: &Value) -> Model<i64, Bank> {
-    let evolve = |balance, event| match event {
-        Bank::Deposited { amount } => balance + amount,
-        Bank::Withdrawn { amount } => balance - amount,
-    };
-    Model::new(|| 0, evolve)
-        .with(call["snapshot"].as_str(), |it, schema| it.snapshot(schema.to_owned().leak()))
+#[cfg(feature = "tls")]
+fn trust(options: Options, path: &str) -> Options {
+    options.trust(std::fs::read(path).unwrap())
+}
+
+#[cfg(not(feature = "tls"))]
+fn trust(_: Options, _: &str) -> Options {
+    panic!("ca_file needs the feature tls, which `cargo build --workspace --examples` turns on")
 }
 
 pub(crate) fn events(call: &Value) -> impl Iterator<Item = NewEvent<Bank>> {
@@ -119,6 +130,7 @@ pub(crate) fn start(value: &Value) -> Start {
         Some("earliest") => Start::Earliest,
         Some("latest") => Start::Latest,
         Some("current") => Start::Current,
+        Some("pending") => Start::Pending,
         Some(position) => Start::After(Position::from_word(position.as_bytes()).unwrap()),
         None if let Some(ms) = value.as_u64() => {
             Start::Time(std::time::UNIX_EPOCH + Duration::from_millis(ms))

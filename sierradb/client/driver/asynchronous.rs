@@ -2,9 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use sierradb_client::store::{self as api, Error, Event, HandlerError};
+use serde_json::Value;
+use sierradb_client::store::{self as api, Error, Event, Filter, HandlerError, WorkerOptions};
+use tokio::task::spawn_blocking;
 
 use crate::arguments::Bank;
+use crate::read_model::ReadModel;
+use crate::replies;
 use crate::script::{HOLD_POLL, Script};
 
 macro_rules! wait {
@@ -37,7 +41,7 @@ async fn next(reader: &mut api::Reader<Bank>) -> Result<Option<Event<Bank>>, Err
 async fn handle(
     script: Arc<Script>,
     worker: Arc<OnceLock<api::Worker>>,
-    argument: serde_json::Value,
+    argument: Value,
 ) -> Result<(), HandlerError> {
     let word = script.play(argument)?;
     while matches!(word, "hold" | "stop") && !script.is_released() {
@@ -47,4 +51,31 @@ async fn handle(
         worker.get().unwrap().stop().await?;
     }
     Ok(())
+}
+
+fn projection(
+    store: &api::Store<Bank>,
+    filter: Filter,
+    model: Arc<ReadModel>,
+) -> api::Projection<Bank> {
+    store.projection(filter, move || {
+        let model = Arc::clone(&model);
+        async move { spawn_blocking(move || model.position()).await? }
+    })
+}
+
+fn start_projection<F: Future<Output = Result<(), HandlerError>> + Send + 'static>(
+    view: &api::Projection<Bank>,
+    options: WorkerOptions,
+    model: Arc<ReadModel>,
+    handle: impl Fn(Value) -> F + Send + Sync + 'static,
+) -> Result<api::Worker, Error> {
+    view.start(options, move |events, old, new| {
+        let (model, events) = (Arc::clone(&model), replies::events(events));
+        let handled = handle(events.clone());
+        async move {
+            handled.await?;
+            spawn_blocking(move || model.commit(events, old, new)).await?
+        }
+    })
 }

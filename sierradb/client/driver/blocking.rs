@@ -3,10 +3,13 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
+use serde_json::Value;
 use sierradb_client::blocking as api;
-use sierradb_client::store::{Error, Event, HandlerError};
+use sierradb_client::store::{Error, Event, Filter, HandlerError, WorkerOptions};
 
 use crate::arguments::Bank;
+use crate::read_model::ReadModel;
+use crate::replies;
 use crate::script::{HOLD_POLL, Script};
 
 macro_rules! wait {
@@ -39,7 +42,7 @@ fn next(reader: &mut api::Reader<Bank>) -> Result<Option<Event<Bank>>, Error> {
 fn handle(
     script: Arc<Script>,
     worker: Arc<OnceLock<api::Worker>>,
-    argument: serde_json::Value,
+    argument: Value,
 ) -> Result<(), HandlerError> {
     let word = script.play(argument)?;
     while matches!(word, "hold" | "stop") && !script.is_released() {
@@ -49,4 +52,25 @@ fn handle(
         worker.get().unwrap().stop()?;
     }
     Ok(())
+}
+
+fn projection(
+    store: &api::Store<Bank>,
+    filter: Filter,
+    model: Arc<ReadModel>,
+) -> api::Projection<Bank> {
+    store.projection(filter, move || model.position())
+}
+
+fn start_projection(
+    view: &api::Projection<Bank>,
+    options: WorkerOptions,
+    model: Arc<ReadModel>,
+    handle: impl Fn(Value) -> Result<(), HandlerError> + Send + Sync + 'static,
+) -> Result<api::Worker, Error> {
+    view.start(options, move |events, old, new| {
+        let events = replies::events(events);
+        handle(events.clone())?;
+        model.commit(events, old, new)
+    })
 }

@@ -5,20 +5,27 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sierradb_client::store::{Json, Receipt};
+use sierradb_client::store::{Position, Receipt};
 
-use super::api::{Group, Reader, Store, Transaction, Worker};
-use super::{handle, next};
-use crate::arguments::{self, Bank, events, filter, model, number, seconds, text, texts};
+use super::api::{Group, Projection, Reader, Store, Transaction, Worker};
+use super::{handle, next, projection, start_projection};
+use crate::arguments::{self, Bank, events, filter, number, seconds, text, texts};
+use crate::codec::codec;
+use crate::models::{balance, ledger};
+use crate::read_model::ReadModel;
 use crate::replies::{self, Failure};
 use crate::script::Script;
 
 #[derive(Default)]
 struct Driver {
     store: Option<Store<Bank>>,
+    /// Whether the payloads of snapshots are reversed, like those of events.
+    is_reversed: bool,
     reader: Option<Reader<Bank>>,
     in_pages: bool,
     group: Option<Group<Bank>>,
+    projection: Option<Projection<Bank>>,
+    read_model: Arc<ReadModel>,
     worker: Arc<OnceLock<Worker>>,
     script: Arc<Script>,
     receipt: Receipt,
@@ -52,11 +59,15 @@ impl Driver {
                     // The error of an earlier scenario's worker does not concern this one.
                     drop(wait!(store.close()));
                 }
-                let store = wait!(Store::connect_with(arguments::connect(call), Json))?;
+                let store = wait!(Store::connect_with(arguments::connect(call), codec(call)))?;
+                self.is_reversed = call["codec"] == true;
                 self.store.insert(store).database_id().to_string().into()
             }
             "erase" => wait!(store().erase(stream.unwrap(), call["reason"].as_str()))?.into(),
-            "close" => wait!(store().close())?.into(),
+            "close" => match seconds(&call["timeout"]) {
+                Some(timeout) => wait!(store().close_within(timeout))?.into(),
+                None => wait!(store().close())?.into(),
+            },
             "call" => replies::plain(wait!(store().call(texts(&call["words"])))?),
             "append" => {
                 let expect = arguments::expect(call);
@@ -70,8 +81,13 @@ impl Driver {
             "written" => {
                 wait!(store().written(id.unwrap(), stream))?.as_ref().map(replies::receipt).into()
             }
+            "load" if call["model"] == "ledger" => {
+                let loaded = wait!(store().load(&ledger(call, self.is_reversed), stream.unwrap()))?;
+                json!({ "state": loaded.state, "version": replies::version(loaded.version) })
+            }
             "load" => {
-                let loaded = wait!(store().load(&model(call), stream.unwrap()))?;
+                let loaded =
+                    wait!(store().load(&balance(call, self.is_reversed), stream.unwrap()))?;
                 json!({ "state": loaded.state, "version": replies::version(loaded.version) })
             }
             "read" | "read_all" => {
@@ -98,9 +114,23 @@ impl Driver {
             "retry" => wait!(group().retry(stream, number(&call["start"])))?.into(),
             "wait" => {
                 let timeout = seconds(&call["timeout"]).unwrap_or(Duration::from_secs(30));
-                wait!(group().wait(&self.receipt, timeout))?.into()
+                let view = self.projection.as_ref().filter(|_| call["projection"] == true);
+                let position = call["position"].as_str();
+                match (view, position.map(|it| Position::from_word(it.as_bytes()).unwrap())) {
+                    (Some(view), Some(position)) => wait!(view.wait_for(position, timeout))?,
+                    (Some(view), None) => wait!(view.wait(&self.receipt, timeout))?,
+                    (None, _) => wait!(group().wait(&self.receipt, timeout))?,
+                }
+                .into()
             }
-            name @ ("start" | "start_batches") => {
+            "projection" => {
+                let (filter, read_model) = (filter(call).unwrap_or_default(), ReadModel::new(call));
+                self.projection = Some(projection(&store(), filter, Arc::clone(&read_model)));
+                self.read_model = read_model;
+                Value::Null
+            }
+            "projected" => self.read_model.projected(call["mark"].as_str()),
+            name @ ("start" | "start_batches" | "start_projection") => {
                 self.script = Arc::new(Script::new(call["script"].clone()));
                 let (script, options) = (Arc::clone(&self.script), arguments::worker(call));
                 self.worker = Arc::default();
@@ -109,7 +139,13 @@ impl Driver {
                     move |argument| handle(Arc::clone(&script), Arc::clone(&own), argument);
                 let worker = match name {
                     "start" => group().start(options, move |it| handle(replies::event(it)))?,
-                    _ => group().start_batches(options, move |it| handle(replies::events(it)))?,
+                    "start_batches" => {
+                        group().start_batches(options, move |it| handle(replies::events(it)))?
+                    }
+                    _ => {
+                        let view = self.projection.as_ref().unwrap();
+                        start_projection(view, options, Arc::clone(&self.read_model), handle)?
+                    }
                 };
                 self.worker.get_or_init(|| worker);
                 Value::Null
@@ -119,7 +155,11 @@ impl Driver {
                 self.script.release();
                 Value::Null
             }
-            "stop" => wait!(self.worker.get().unwrap().stop())?.into(),
+            "stop" => match seconds(&call["timeout"]) {
+                Some(timeout) => wait!(self.worker.get().unwrap().stop_within(timeout))?.into(),
+                None => wait!(self.worker.get().unwrap().stop())?.into(),
+            },
+            "healthy" => self.worker.get().unwrap().is_healthy().into(),
             "join" => wait!(self.worker.get().unwrap().join())?.into(),
             name => panic!("unknown call {name}"),
         })
@@ -144,7 +184,8 @@ impl Driver {
         for action in call["decide"].as_array().unwrap() {
             match text(&action["do"]) {
                 "load" => {
-                    let balance = wait!(tx.load(&model(action), text(&action["stream"])))?;
+                    let model = balance(action, self.is_reversed);
+                    let balance = wait!(tx.load(&model, text(&action["stream"])))?;
                     record(balance.into());
                     if Some(balance) < action["at_least"].as_i64() {
                         return Err(Failure::Rejected);
@@ -152,6 +193,9 @@ impl Driver {
                 }
                 "query" => record(wait!(tx.query(filter(action).unwrap()))?.len().into()),
                 "require_none" => tx.require_none(filter(action).unwrap())?,
+                "append" if action["uuid"] == true => {
+                    tx.append(&format!("{}{}", text(&action["stream"]), tx.uuid()), events(action))?
+                }
                 "append" => tx.append(text(&action["stream"]), events(action))?,
                 "reject" => return Err(Failure::Rejected),
                 name => panic!("unknown action {name}"),

@@ -15,6 +15,9 @@
 mod arguments;
 mod asynchronous;
 mod blocking;
+mod codec;
+mod models;
+mod read_model;
 mod replies;
 mod script;
 

@@ -61,8 +61,10 @@ pub(crate) fn receipt(it: &Receipt) -> Value {
 }
 
 pub(crate) fn event(it: Event<Bank>) -> Value {
-    let amount =
-        it.data.as_ref().map(|(Bank::Deposited { amount } | Bank::Withdrawn { amount })| amount);
+    let amount = match it.data {
+        Some(Bank::Deposited { amount } | Bank::Withdrawn { amount }) => Some(amount),
+        Some(Bank::Credited { .. }) | None => None,
+    };
     json!({
         "type": it.event_type, "amount": amount, "tags": it.tags, "metadata": it.metadata(),
         "id": it.id.to_string(), "stream": it.stream, "version": it.version,

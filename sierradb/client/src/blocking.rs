@@ -37,7 +37,7 @@ use crate::request::ScanStart;
 use crate::subscription::{SierraMessage, Subscription};
 
 pub use filtered::Events;
-pub use store::{Admin, Group, Reader, Store, Transaction, Worker};
+pub use store::{Admin, Group, Projection, Reader, Store, Transaction, Worker};
 
 /// A blocking wrapper around [`crate::SierraClient`], with the same retries and guarantees.
 ///

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
-use redis::{AsyncConnectionConfig, IntoConnectionInfo, ProtocolVersion, PushInfo};
+use redis::{AsyncConnectionConfig, ConnectionInfo, IntoConnectionInfo, ProtocolVersion, PushInfo};
 use sierradb_protocol::{AnyCommand, Command, ErrorCode, Value};
 use socket2::TcpKeepalive;
 use tokio::sync::Mutex;
@@ -27,12 +27,12 @@ use uuid::Uuid;
 
 use crate::any_command::SierraAnyCommandExt;
 use crate::commands::SierraAsyncClientExt;
-use crate::connection::{Connection, ConnectionPolicy, Liveness};
+use crate::connection::Connection;
 use crate::convert;
 use crate::database_identity::DatabaseIdentity;
 use crate::dial::Dialer;
 use crate::error::{ClientError, is_transient};
-use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RETRY_FOR};
+use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE, RESPONSE_TIMEOUT, RETRY_FOR};
 use crate::retry::{blocking_time, is_append, proves_not_stored, with_event_ids};
 use crate::subscription::SubscriptionManager;
 use crate::system::Backoff;
@@ -51,9 +51,9 @@ use crate::system::Backoff;
 #[derive(Clone)]
 pub struct SierraClient {
     shared: Arc<ClientState>,
-    /// The idle connections kept for blocking reads. A blocking read on the shared connection would delay all later
+    /// The idle connection kept for blocking reads. A blocking read on the shared connection would delay all later
     /// requests.
-    idle: Arc<Mutex<Vec<Connection>>>,
+    idle: Arc<Mutex<Option<Connection>>>,
 }
 
 struct ClientState {
@@ -62,13 +62,10 @@ struct ClientState {
     dialer: Option<Arc<Dialer>>,
     retry_for: Duration,
     identity: DatabaseIdentity,
-    policy: ConnectionPolicy,
     /// The index of the node in use, which new connections try first.
     current: AtomicUsize,
     /// The connection that all requests share.
     link: Mutex<Option<Connection>>,
-    /// The shared connection to each node, for a store that routes its requests.
-    routed_links: Vec<Mutex<Option<Connection>>>,
 }
 
 /// Connection settings for a [`SierraClient`]: the nodes, the retry period and the expected database.
@@ -145,9 +142,9 @@ impl ClientOptions {
     /// database does not match [`ClientOptions::database_id`].
     pub async fn connect(self) -> Result<SierraClient, ClientError> {
         let mut attempts = Backoff::new(self.retry_for.min(CONNECT_TIMEOUT));
-        let client = self.build(ConnectionPolicy::default())?;
+        let client = self.build()?;
         loop {
-            match client.connection(None).await {
+            match client.connection().await {
                 Ok(_) => return Ok(client),
                 Err(error) if error.is_transient() && attempts.wait_for_retry().await => {}
                 Err(error) => return Err(error),
@@ -156,8 +153,9 @@ impl ClientOptions {
     }
 
     /// Creates a client that has not connected yet.
-    pub(crate) fn build(self, policy: ConnectionPolicy) -> Result<SierraClient, ClientError> {
-        let nodes = self.urls.iter().map(|url| node_client(url));
+    fn build(self) -> Result<SierraClient, ClientError> {
+        let nodes =
+            self.urls.iter().map(|url| Ok::<_, ClientError>(redis::Client::open(node_info(url)?)?));
         #[cfg(feature = "tls")]
         let nodes = nodes.map(|node| self.tls.apply_to(node?));
         let nodes = nodes.collect::<Result<_, _>>()?;
@@ -166,11 +164,9 @@ impl ClientOptions {
                 nodes,
                 dialer: self.dialer,
                 retry_for: self.retry_for,
-                identity: DatabaseIdentity::new(self.database_id, policy.version_min),
-                policy,
+                identity: DatabaseIdentity::new(self.database_id, None),
                 current: AtomicUsize::new(0),
                 link: Mutex::default(),
-                routed_links: self.urls.iter().map(|_| Mutex::default()).collect(),
             }),
             idle: Arc::default(),
         })
@@ -193,7 +189,7 @@ impl std::fmt::Debug for ClientOptions {
     }
 }
 
-fn node_client(url: &str) -> Result<redis::Client, ClientError> {
+pub(crate) fn node_info(url: &str) -> Result<ConnectionInfo, ClientError> {
     let info = url.into_connection_info()?;
     // Do not send `CLIENT SETINFO`. Most restricted users lack the permission, and each denial would appear in `ACL
     // LOG`.
@@ -202,7 +198,13 @@ fn node_client(url: &str) -> Result<redis::Client, ClientError> {
     // A dead host sends nothing, so a connection that only receives needs keepalives to detect the failure.
     let alive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE).with_retries(3);
     let tcp = TcpSettings::default().set_nodelay(true).set_keepalive(alive);
-    Ok(redis::Client::open(info.set_redis_settings(redis).set_tcp_settings(tcp))?)
+    Ok(info.set_redis_settings(redis).set_tcp_settings(tcp))
+}
+
+fn connection_config() -> AsyncConnectionConfig {
+    AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(CONNECT_TIMEOUT))
+        .set_response_timeout(Some(RESPONSE_TIMEOUT))
 }
 
 impl SierraClient {
@@ -248,100 +250,57 @@ impl SierraClient {
         &self,
         push: impl Fn(PushInfo) -> Result<(), std::convert::Infallible> + Clone + Send + Sync + 'static,
     ) -> Result<MultiplexedConnection, ClientError> {
-        self.open(None, || self.shared.policy.config().set_push_sender(push.clone()))
-            .await
-            .map(|(_, it)| it)
+        self.open(&connection_config().set_push_sender(push)).await.map(|(_, it)| it)
     }
 
-    pub(crate) fn node_count(&self) -> usize {
-        self.shared.nodes.len()
-    }
-
-    pub(crate) fn current_node(&self) -> usize {
+    fn current_node(&self) -> usize {
         self.shared.current.load(Ordering::Relaxed)
     }
 
-    /// Returns the shared connection to the node `only`, or else to any node. Connects first if there is no usable one.
-    pub(crate) async fn connection(&self, only: Option<usize>) -> Result<Connection, ClientError> {
-        let routed = only.and_then(|node| self.shared.routed_links.get(node));
-        let mut link = routed.unwrap_or(&self.shared.link).lock().await;
-        link.take_if(|it| !self.is_usable(it, only));
+    /// Returns the shared connection. Connects first if there is no usable one.
+    async fn connection(&self) -> Result<Connection, ClientError> {
+        let mut link = self.shared.link.lock().await;
+        link.take_if(|it| !self.is_usable(it));
         match &*link {
             Some(connection) => Ok(connection.clone()),
-            None => Ok(link.insert(self.open_watched(only).await?).clone()),
+            None => Ok(link.insert(self.open_plain().await?).clone()),
         }
     }
 
-    /// Returns a connection that no other request uses. Pass it to [`Self::return_connection`] once its reply has arrived.
-    pub(crate) async fn dedicated_connection(
-        &self,
-        only: Option<usize>,
-    ) -> Result<Connection, ClientError> {
-        let mut idle = self.idle.lock().await;
-        while let Some(index) = idle.iter().rposition(|it| only.is_none_or(|node| it.node == node))
-        {
-            let connection = idle.remove(index);
-            if self.is_usable(&connection, only) {
-                return Ok(connection);
-            }
-        }
-        drop(idle);
-        self.open_watched(only).await
-    }
-
-    pub(crate) async fn return_connection(&self, connection: Connection) {
-        let mut idle = self.idle.lock().await;
-        idle.push(connection);
-        if idle.len() > self.shared.policy.idle_max {
-            // The oldest one is closed, because it may lead to a former leader.
-            idle.remove(0);
+    /// Returns a connection that no other request uses.
+    async fn dedicated_connection(&self) -> Result<Connection, ClientError> {
+        let idle = self.idle.lock().await.take();
+        match idle.filter(|it| self.is_usable(it)) {
+            Some(connection) => Ok(connection),
+            None => self.open_plain().await,
         }
     }
 
-    pub(crate) async fn close_idle(&self) {
-        self.idle.lock().await.clear();
+    fn is_usable(&self, connection: &Connection) -> bool {
+        !connection.is_retired() && connection.node == self.current_node()
     }
 
-    /// Closes the idle connections, and the shared ones once their requests have finished.
-    pub(crate) async fn disconnect(&self) {
-        self.close_idle().await;
-        self.shared.link.lock().await.take();
-        for link in &self.shared.routed_links {
-            link.lock().await.take();
-        }
-    }
-
-    fn is_usable(&self, connection: &Connection, only: Option<usize>) -> bool {
-        let is_closed = self.shared.policy.replaces_closed && connection.is_closed();
-        !is_closed
-            && !connection.is_retired()
-            && connection.node == only.unwrap_or_else(|| self.current_node())
-    }
-
-    async fn open_watched(&self, only: Option<usize>) -> Result<Connection, ClientError> {
-        let mut liveness = Liveness::default();
+    async fn open_plain(&self) -> Result<Connection, ClientError> {
         // Without the box, every request would allocate and copy room for this large future.
-        let open = Box::pin(self.open(only, || liveness.watch(self.shared.policy.config())));
-        let (node, redis) = open.await?;
-        Ok(Connection::new(redis, node, liveness))
+        let (node, redis) = Box::pin(self.open(&connection_config())).await?;
+        Ok(Connection::new(redis, node))
     }
 
-    /// Connects to the node `only`, or else to the first reachable node, starting with the one in use.
+    /// Connects to the first reachable node, starting with the one in use.
     async fn open(
         &self,
-        only: Option<usize>,
-        mut config: impl FnMut() -> AsyncConnectionConfig,
+        config: &AsyncConnectionConfig,
     ) -> Result<(usize, MultiplexedConnection), ClientError> {
         let (nodes, first) = (&self.shared.nodes, self.current_node());
         let in_turn = nodes.iter().enumerate().cycle().skip(first).take(nodes.len());
-        let (mut failed, mut foreign, mut old) = (None, None, None);
-        for (number, node) in in_turn.filter(|(number, _)| only.is_none_or(|it| it == *number)) {
+        let (mut failed, mut foreign) = (None, None);
+        for (number, node) in in_turn {
             let opened = async {
                 let mut it = match &self.shared.dialer {
-                    Some(dialer) => Box::pin(dialer.connect(node, config())).await?,
-                    None => node.get_multiplexed_async_connection_with_config(&config()).await?,
+                    Some(dialer) => Box::pin(dialer.connect(node, config.clone())).await?,
+                    None => node.get_multiplexed_async_connection_with_config(config).await?,
                 };
-                self.shared.identity.check(&mut it).await.map(|()| it)
+                self.shared.identity.check(&mut it).await.map(|_| it)
             };
             match opened.await {
                 Ok(connection) => return Ok((number, connection)),
@@ -349,19 +308,16 @@ impl SierraClient {
                 Err(error @ (ClientError::OtherDatabase { .. } | ClientError::NoDatabaseId)) => {
                     foreign = Some(error);
                 }
-                Err(error @ ClientError::Unsupported { .. }) => old = Some(error),
                 Err(error) if error.is_node_specific() => failed = Some(error),
                 Err(error) => return Err(error),
             }
-            if only.is_none() {
-                self.fail_over(number);
-            }
+            self.fail_over(number);
         }
-        Err(foreign.or(failed).or(old).expect("a client has at least one node"))
+        Err(foreign.or(failed).expect("a client has at least one node"))
     }
 
     /// Makes later requests use the node after `failed`. Does nothing if the client has already left that node.
-    pub(crate) fn fail_over(&self, failed: usize) {
+    fn fail_over(&self, failed: usize) {
         let next = |node| if node == failed { (node + 1) % self.shared.nodes.len() } else { node };
         self.shared.current.update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
@@ -369,13 +325,13 @@ impl SierraClient {
     pub(crate) async fn send_once(&self, command: &AnyCommand) -> Result<Value, ClientError> {
         let wait = blocking_time(command);
         let mut connection = match wait {
-            Some(_) => self.dedicated_connection(None).await?,
-            None => self.connection(None).await?,
+            Some(_) => self.dedicated_connection().await?,
+            None => self.connection().await?,
         };
-        let timeout = wait.unwrap_or_default().saturating_add(self.shared.policy.reply_timeout);
+        let timeout = wait.unwrap_or_default().saturating_add(RESPONSE_TIMEOUT);
         let reply = connection.send(&convert::encode_command(command), timeout).await;
         match &reply {
-            Ok(_) if wait.is_some() => self.return_connection(connection).await,
+            Ok(_) if wait.is_some() => *self.idle.lock().await = Some(connection),
             Err(error) if error.is_node_specific() => {
                 connection.retire();
                 self.fail_over(connection.node);

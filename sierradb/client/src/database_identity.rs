@@ -33,20 +33,21 @@ impl DatabaseIdentity {
     }
 
     /// Fails if `connection` leads to a different database or too old a server, or if a configured id cannot be verified.
+    /// Returns the reply to `HELLO`.
     pub(crate) async fn check(
         &self,
         connection: &mut MultiplexedConnection,
-    ) -> Result<(), ClientError> {
+    ) -> Result<Value, ClientError> {
         let hello =
             convert::send_command(connection, &Command::Hello(Hello::default()).into()).await?;
         if let Some(needed) = self.version_min {
             check_version(&hello, needed)?;
         }
         let Some(found) = fetch_database_id(connection, &hello).await? else {
-            return if self.is_given { Err(ClientError::NoDatabaseId) } else { Ok(()) };
+            return if self.is_given { Err(ClientError::NoDatabaseId) } else { Ok(hello) };
         };
         match *self.lock().get_or_insert(found) {
-            expected if expected == found => Ok(()),
+            expected if expected == found => Ok(hello),
             expected => Err(ClientError::OtherDatabase { expected, found }),
         }
     }

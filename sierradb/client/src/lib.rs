@@ -53,7 +53,7 @@
 //! [`Store::call`] sends any other command. The module [`low_level`] has the older client, with subscriptions.
 #![expect(
     clippy::disallowed_macros,
-    reason = "`store::worker` has a task-local, and clippy accepts this exception only for the crate"
+    reason = "`store::handler` has a task-local, and clippy accepts this exception only for the crate"
 )]
 
 mod any_command;

@@ -124,11 +124,17 @@ pub(crate) fn snapshot_stream(stream_id: &str) -> String {
 }
 
 /// If `event` is a snapshot with this schema, returns the last event that the snapshot covers and the saved state.
-pub(crate) fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
-    let (version, rest) = str::from_utf8(&event.metadata).ok()?.split_once(' ')?;
-    let (id, its_schema) = rest.split_once(' ')?;
+fn read_snapshot(event: Event, schema: &str) -> Option<(LastEvent, Bytes)> {
+    let (last, its_schema) = read_metadata(&event.event_name, &event.metadata)?;
+    (its_schema == schema).then_some((last, event.payload))
+}
+
+/// If an event with this name and metadata is a snapshot, returns the last event that it covers and its schema.
+pub(crate) fn read_metadata<'a>(name: &[u8], metadata: &'a [u8]) -> Option<(LastEvent, &'a str)> {
+    let (version, rest) = str::from_utf8(metadata).ok()?.split_once(' ')?;
+    let (id, schema) = rest.split_once(' ')?;
     let last = LastEvent { stream_version: version.parse().ok()?, event_id: id.parse().ok()? };
-    (event.event_name == EVENT_NAME && its_schema == schema).then_some((last, event.payload))
+    (name == EVENT_NAME.as_bytes()).then_some((last, schema))
 }
 
 /// The last events of a stream, oldest first and without gaps.

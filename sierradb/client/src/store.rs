@@ -8,8 +8,12 @@ mod consumer;
 mod erase;
 mod error;
 mod event;
+mod event_types;
+mod failover;
 mod filter;
 mod group;
+pub(crate) mod handler;
+mod health;
 #[cfg(feature = "json")]
 mod json;
 mod limits;
@@ -17,19 +21,28 @@ mod limits;
 mod metadata;
 mod model;
 mod options;
+mod pool;
+mod probe;
+mod projection;
 mod read;
 mod router;
 mod session;
+mod snapshots;
 pub(crate) mod transact;
-pub(crate) mod worker;
+mod transport;
+mod upgrades;
+mod warnings;
+mod worker;
 mod write;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sierradb_protocol::Value;
 use uuid::Uuid;
 
+use codec::ObservedCodec;
 use session::{KeyedSession, Session};
 use transact::{Outcome, TransactCall};
 
@@ -38,16 +51,19 @@ pub use codec::Codec;
 pub use error::{BoxError, Error};
 pub use event::{Event, NewEvent};
 pub use group::{Group, GroupOptions, GroupUpdate, Start};
+pub use handler::HandlerError;
 #[cfg(feature = "json")]
 pub use json::Json;
 #[cfg(feature = "json")]
 pub use metadata::TraceContext;
 pub use model::{Loaded, Model};
 pub use options::Options;
+pub use projection::Projection;
 pub use read::{ReadAllOptions, ReadOptions, Reader};
 pub use sierradb_protocol::{CurrentVersion, ExpectedVersion, Filter, Position, Selector};
 pub use transact::Transaction;
-pub use worker::{HandlerError, Worker, WorkerOptions};
+pub use upgrades::Upgrades;
+pub use worker::{Worker, WorkerOptions};
 pub use write::Receipt;
 
 /// Appends and reads events whose data has the type `E`.
@@ -60,7 +76,7 @@ pub use write::Receipt;
 /// `id` if you may have to repeat it.
 pub struct Store<E> {
     pub(crate) scope: KeyedSession,
-    codec: Arc<dyn Codec<E>>,
+    codec: Arc<ObservedCodec<E>>,
 }
 
 impl<E> Store<E> {
@@ -81,13 +97,15 @@ impl<E> Store<E> {
     ///
     /// # Errors
     ///
-    /// Fails if an option is invalid, the login is refused, or no suitable node answers within the timeout.
+    /// Fails if an option or upgrade is invalid, the login is refused, or no suitable node answers within the timeout.
     pub async fn connect_with(
         options: Options,
         codec: impl Codec<E> + 'static,
     ) -> Result<Self, Error> {
-        let session = Session::open(options).await?;
-        Ok(Self { scope: KeyedSession { session, key: None }, codec: Arc::new(codec) })
+        let types = codec.event_types().map_err(|error| Error::invalid(error.to_string()))?;
+        let session = Session::open(options, types).await?;
+        let codec = Arc::new(ObservedCodec::new(Box::new(codec)));
+        Ok(Self { scope: KeyedSession { session, key: None }, codec })
     }
 
     /// Returns the id of the database. Save it with any positions, and pass it to [`Options::database_id`].
@@ -122,11 +140,13 @@ impl<E> Store<E> {
     where
         E: PartialEq,
     {
-        let events =
-            event::encode(&*self.codec, stream, events, &self.scope.session.call_metadata())?;
-        let is_same = |event_type: &str, left: &[u8], right: &[u8]| {
+        let metadata = self.scope.session.call_metadata();
+        let events = event::encode(self, stream, events, &metadata, |data, event| {
+            event::warn_if_altered(self, data, event);
+        })?;
+        let is_same = |events: [(&str, &[u8]); 2]| {
             let [left, right] =
-                [left, right].map(|it| self.codec.decode(event_type, it).ok().flatten());
+                events.map(|(name, payload)| self.codec.inner.decode(name, payload).ok().flatten());
             left.is_some() && left == right
         };
         write::append(&self.scope, stream, &events, expect, id, &is_same).await
@@ -177,8 +197,8 @@ impl<E> Store<E> {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::Removed`] if it needs an erased or trimmed event, and with [`Error::Invalid`] if an event has
-    /// an unknown type or cannot be decoded.
+    /// Fails with [`Error::Removed`] if it needs a trimmed event, or an erased one without [`Model::erased`]. Fails with
+    /// [`Error::Invalid`] if an event has an unknown type or cannot be decoded.
     pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<Loaded<S>, Error> {
         let (state, version) = model.load(self, stream).await?;
         Ok(Loaded { state, version: write::expected_version(version) })
@@ -202,6 +222,20 @@ impl<E> Store<E> {
     /// Fails with [`Error::Invalid`] if the group exists with other options.
     pub async fn group(&self, name: &str, options: GroupOptions) -> Result<Group<E>, Error> {
         Group::open(self, name, options).await
+    }
+
+    /// Creates a read model that gets each matching event exactly once, in the order of [`read_all`](Self::read_all).
+    ///
+    /// `position` returns the mark that was last saved with the model's data, and `None` or an empty string at first.
+    pub fn projection<F>(
+        &self,
+        filter: impl Into<Filter>,
+        position: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Projection<E>
+    where
+        F: Future<Output = Result<Option<String>, HandlerError>> + Send + 'static,
+    {
+        Projection::new(self, &filter.into(), Arc::new(move || Box::pin(position())))
     }
 
     /// Permanently erases the content of a stream and of its snapshots on all nodes. The reason is stored for good, so it
@@ -238,7 +272,21 @@ impl<E> Store<E> {
     ///
     /// Returns an error that has stopped a worker, unless [`Worker::stop`] or [`Worker::join`] has returned it.
     pub async fn close(&self) -> Result<(), Error> {
-        self.scope.session.close().await
+        self.close_within(Duration::MAX).await
+    }
+
+    /// Closes like [`close`](Self::close), but stops the workers like [`Worker::stop_within`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`close`](Self::close).
+    pub async fn close_within(&self, timeout: Duration) -> Result<(), Error> {
+        self.scope.session.close(timeout).await
+    }
+
+    /// Adds the old and new names of its types to a filter.
+    fn widen(&self, filter: &Filter) -> Filter {
+        self.scope.session.types.families().widen(filter)
     }
 }
 

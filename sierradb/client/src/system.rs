@@ -5,10 +5,13 @@
     reason = "a client runs in an application, not in a simulation"
 )]
 
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime};
 
 use sierradb_protocol::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_from};
 use tokio::runtime::Handle;
+use tokio::task::{JoinError, JoinHandle};
 use uuid::Uuid;
 
 /// Generates an event id that embeds the partition hash of `partition_key`, which makes lookups by id fast.
@@ -24,6 +27,33 @@ pub(crate) fn new_event_id(partition_key: Uuid) -> Uuid {
 /// Returns the current Tokio runtime, for spawning tasks that outlive the caller.
 pub(crate) fn runtime() -> Handle {
     Handle::current()
+}
+
+/// A task that is cancelled when this handle is dropped.
+pub(crate) struct Task<T>(JoinHandle<T>);
+
+pub(crate) fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Task<T> {
+    Task(runtime().spawn(work))
+}
+
+impl<T> Task<T> {
+    pub(crate) fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+}
+
+impl<T> Future for Task<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(context)
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 pub(crate) async fn with_timeout<T>(
@@ -42,7 +72,7 @@ pub(crate) fn random_name() -> String {
     Uuid::new_v4().simple().to_string()
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {

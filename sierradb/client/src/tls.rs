@@ -1,10 +1,18 @@
 //! TLS settings for `rediss://` URLs: trusted CAs and the client certificate.
 
+use std::sync::Arc;
+
 use redis::{ClientTlsConfig, ConnectionAddr, TlsCertificates};
+use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::TlsConnector;
 
 use crate::client::ClientOptions;
 use crate::error::ClientError;
+use crate::store::BoxError;
 
 /// The trusted CAs and the client certificate. The defaults are the system's CAs and no client certificate.
 #[derive(Debug, Clone, Default)]
@@ -39,18 +47,10 @@ impl Certificates {
     }
 
     /// Applies these certificates to `node`. Fails if any are set but the URL does not use TLS.
-    #[expect(
-        deprecated,
-        reason = "ring, as in the server: aws-lc adds post-quantum key exchange but needs a long C build"
-    )]
     pub(crate) fn apply_to(&self, node: redis::Client) -> Result<redis::Client, ClientError> {
         let info = node.get_connection_info();
-        if matches!(info.addr(), ConnectionAddr::TcpTls { .. })
-            && CryptoProvider::get_default().is_none()
-        {
-            // Install a crypto provider, because rustls picks no default if the program links two providers. An error
-            // only means that another thread installed a provider first.
-            drop(ring::default_provider().install_default());
+        if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
+            install_provider();
         }
         if self.is_empty() {
             return Ok(node);
@@ -59,4 +59,50 @@ impl Certificates {
             TlsCertificates { client_tls: self.own.clone(), root_cert: self.authorities.clone() };
         Ok(redis::Client::build_with_tls(info.clone(), certificates)?)
     }
+
+    /// Creates the connector of a store, which opens its own sockets.
+    pub(crate) fn connector(&self) -> Result<TlsConnector, BoxError> {
+        let builder = ClientConfig::builder_with_provider(install_provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(self.roots()?);
+        let mut config = match &self.own {
+            Some(own) => builder.with_client_auth_cert(
+                CertificateDer::pem_slice_iter(&own.client_cert).collect::<Result<_, _>>()?,
+                PrivateKeyDer::from_pem_slice(&own.client_key)?,
+            )?,
+            None => builder.with_no_client_auth(),
+        };
+        // A resumed session would not notice that a certificate has expired.
+        config.resumption = Resumption::disabled();
+        Ok(Arc::new(config).into())
+    }
+
+    fn roots(&self) -> Result<RootCertStore, BoxError> {
+        let mut roots = RootCertStore::empty();
+        if let Some(authorities) = &self.authorities {
+            for certificate in CertificateDer::pem_slice_iter(authorities) {
+                roots.add(certificate?)?;
+            }
+            return Ok(roots);
+        }
+        let mut system = rustls_native_certs::load_native_certs();
+        roots.add_parsable_certificates(system.certs);
+        match system.errors.pop() {
+            Some(error) if roots.is_empty() => Err(error.into()),
+            _ => Ok(roots),
+        }
+    }
+}
+
+/// Installs a crypto provider, because rustls picks no default if the program links two providers.
+#[expect(
+    deprecated,
+    reason = "ring, as in the server: aws-lc adds post-quantum key exchange but needs a long C build"
+)]
+fn install_provider() -> Arc<CryptoProvider> {
+    if CryptoProvider::get_default().is_none() {
+        // An error only means that another thread installed a provider first.
+        drop(ring::default_provider().install_default());
+    }
+    Arc::clone(CryptoProvider::get_default().expect("a provider has just been installed"))
 }

@@ -12,11 +12,12 @@ use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use uuid::Uuid;
 
 use super::OwnedRuntime;
+use crate::store::handler::wrap_blocking;
 use crate::store::transact::{Outcome, TransactCall};
-use crate::store::worker::wrap_blocking;
 use crate::store::{
     self, Codec, Error, Event, ExpectedVersion, Filter, GroupOptions, GroupUpdate, HandlerError,
-    Loaded, Model, NewEvent, Options, ReadAllOptions, ReadOptions, Receipt, Start, WorkerOptions,
+    Loaded, Model, NewEvent, Options, Position, ReadAllOptions, ReadOptions, Receipt, Start,
+    WorkerOptions,
 };
 
 /// The blocking form of [`store::Store`], with the same guarantees and errors. Several threads can use it at once.
@@ -120,6 +121,17 @@ impl<E> Store<E> {
         Ok(Group { inner, runtime: Arc::clone(&self.runtime) })
     }
 
+    /// Creates an exact read model. `position` runs on another thread. See [`store::Store::projection`].
+    pub fn projection(
+        &self,
+        filter: impl Into<Filter>,
+        position: impl Fn() -> Result<Option<String>, HandlerError> + Send + Sync + 'static,
+    ) -> Projection<E> {
+        let position = wrap_blocking(move |()| position());
+        let inner = self.inner.projection(filter, move || position(()));
+        Projection { inner, runtime: Arc::clone(&self.runtime) }
+    }
+
     /// Returns the commands for erasure, retention and the cluster. See [`store::Store::admin`].
     pub fn admin(&self) -> Admin {
         Admin { inner: self.inner.admin(), runtime: Arc::clone(&self.runtime) }
@@ -133,6 +145,11 @@ impl<E> Store<E> {
     /// Stops the workers and closes the connections. See [`store::Store::close`].
     pub fn close(&self) -> Result<(), Error> {
         self.runtime.block_on(self.inner.close())
+    }
+
+    /// Closes without waiting for handlers beyond the timeout. See [`store::Store::close_within`].
+    pub fn close_within(&self, timeout: Duration) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.close_within(timeout))
     }
 }
 
@@ -163,6 +180,11 @@ impl<E> Transaction<E> {
     /// Requires that no event of the key matches. See [`store::Transaction::require_none`].
     pub fn require_none(&self, filter: impl Into<Filter>) -> Result<(), Error> {
         self.inner.require_none(filter)
+    }
+
+    /// Returns an id that follows from the write id. See [`store::Transaction::uuid`].
+    pub fn uuid(&self) -> Uuid {
+        self.inner.uuid()
     }
 
     /// Adds events to the write. See [`store::Transaction::append`].
@@ -271,6 +293,49 @@ impl<E> Clone for Group<E> {
     }
 }
 
+/// The blocking form of [`store::Projection`]. Its functions run on other threads, and can use the store.
+#[derive(Debug)]
+pub struct Projection<E> {
+    inner: store::Projection<E>,
+    runtime: Arc<OwnedRuntime>,
+}
+
+impl<E> Projection<E> {
+    /// Starts a worker that calls `commit(events, old, new)`. See [`store::Projection::start`].
+    pub fn start(
+        &self,
+        options: WorkerOptions,
+        commit: impl Fn(Vec<Event<E>>, Option<String>, String) -> Result<(), HandlerError>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Result<Worker, Error>
+    where
+        E: Send + 'static,
+    {
+        let commit = wrap_blocking(move |(events, old, new)| commit(events, old, new));
+        let inner =
+            self.inner.start(options, move |events, old, new| commit((events, old, new)))?;
+        Ok(Worker { inner, runtime: Arc::clone(&self.runtime) })
+    }
+
+    /// Waits until the read model includes a write. See [`store::Projection::wait`].
+    pub fn wait(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.wait(receipt, timeout))
+    }
+
+    /// Waits until the read model has reached a position. See [`store::Projection::wait_for`].
+    pub fn wait_for(&self, position: Position, timeout: Duration) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.wait_for(position, timeout))
+    }
+}
+
+impl<E> Clone for Projection<E> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone(), runtime: Arc::clone(&self.runtime) }
+    }
+}
+
 /// The blocking form of [`store::Worker`]. It ends abruptly once the store and all of its handles are dropped.
 #[derive(Debug, Clone)]
 pub struct Worker {
@@ -282,6 +347,16 @@ impl Worker {
     /// Waits for the running handlers, and releases the other events. See [`store::Worker::stop`].
     pub fn stop(&self) -> Result<(), Error> {
         self.runtime.block_on(self.inner.stop())
+    }
+
+    /// Stops, but leaves running handlers behind at the timeout. See [`store::Worker::stop_within`].
+    pub fn stop_within(&self, timeout: Duration) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.stop_within(timeout))
+    }
+
+    /// Returns whether the worker can make progress. See [`store::Worker::is_healthy`].
+    pub fn is_healthy(&self) -> bool {
+        self.inner.is_healthy()
     }
 
     /// Waits until the worker has stopped. See [`store::Worker::join`].

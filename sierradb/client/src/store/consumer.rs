@@ -4,118 +4,88 @@
 //!
 //! - A second task acknowledges progress and renews the lease. It only ever sends the sequence of the first unfinished
 //!   event, so it can neither end a delivery nor acknowledge too much.
-//! - A request for a batch is never cancelled. The server might have sent one, and its lease would expire as a failed try.
+//! - A request for a batch is cancelled only if a stop runs out of time. The server might have sent one, and its lease
+//!   would expire as a failed try.
 
-use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use redis::{Cmd, ToRedisArgs};
 use sierradb_protocol::reply::{GroupBatch, GroupInfo};
 use sierradb_protocol::{Delivery, Value};
-use tracing::{Instrument, Span};
 
 use super::error::Error;
 use super::event::{Event, RawEvent};
-use super::limits::{ACK_INTERVAL, FAIL_DELAY_MAX, FAIL_DELAY_MIN, WORKER_BLOCK_TIME};
+use super::handler::{HandlerError, HandlerFuture, WorkerContext, failure_delay};
+use super::limits::{ACK_INTERVAL, WORKER_BLOCK_TIME};
 use super::router::Target;
-use super::session::{ConnectionKind, SendOptions, Session, lock, words};
-use super::worker::{Handler, HandlerError, HandlerInput, Worker};
+use super::session::{lock, words};
 use crate::group::milliseconds;
 use crate::system::{self, Stopwatch};
 
-pub(super) struct WorkerContext {
-    pub(super) session: Arc<Session>,
-    pub(super) worker: Worker,
-    pub(super) group: String,
-    pub(super) input: HandlerInput,
-    pub(super) handler: Handler,
-    pub(super) handler_timeout: Duration,
+/// Decodes events, and passes them to the application's handler.
+pub(super) type Handler = Arc<dyn Fn(Vec<RawEvent>) -> Result<HandlerFuture, Error> + Send + Sync>;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum HandlerInput {
+    Event,
+    Batch,
 }
 
 /// Runs a consumer until its worker stops.
-pub(super) async fn run(job: Arc<WorkerContext>) {
-    let (name, mut lease) = (system::random_name(), None);
-    while !job.worker.stop_signal().is_set() {
-        match job.next_batch(&name, &mut lease).await {
-            Ok(()) => {}
-            Err(error @ Error::Unavailable { .. }) => {
-                tracing::warn!(group = job.group, %error, "failed to read a group, retrying")
-            }
-            Err(Error::Closed { .. }) => return,
-            Err(error) => job.stop_with(error),
+pub(super) async fn run(context: Arc<WorkerContext>, input: HandlerInput, handler: Handler) {
+    let mut consumer =
+        Consumer { context, input, handler, name: system::random_name(), known_lease: None };
+    while consumer.context.may_continue().await {
+        if let Err(error) = consumer.next_batch().await {
+            consumer.context.report(error);
         }
     }
 }
 
-impl WorkerContext {
-    async fn next_batch(
-        self: &Arc<Self>,
-        consumer: &str,
-        known_lease: &mut Option<Duration>,
-    ) -> Result<(), Error> {
-        let Some(duration) = *known_lease else {
-            let info = self.send(words!["EGROUP", "INFO", &self.group], Duration::ZERO).await?;
-            *known_lease = Some(Duration::from_millis(GroupInfo::read(&info)?.lease_ms));
+struct Consumer {
+    context: Arc<WorkerContext>,
+    input: HandlerInput,
+    handler: Handler,
+    name: String,
+    known_lease: Option<Duration>,
+}
+
+impl Consumer {
+    async fn next_batch(&mut self) -> Result<(), Error> {
+        let (context, group) = (&self.context, self.context.worker.name());
+        let send = |words, block| context.send(words, Target::Database, block);
+        let Some(duration) = self.known_lease else {
+            let info = send(words!["EGROUP", "INFO", group], Duration::ZERO).await?;
+            self.known_lease = Some(Duration::from_millis(GroupInfo::read(&info)?.lease_ms));
             return Ok(());
         };
-        let mut words = words!["EGROUP", "READ", &self.group, consumer, "WITHPOSITION"];
+        let mut words = words!["EGROUP", "READ", group, &self.name, "WITHPOSITION"];
         let whole = (self.input == HandlerInput::Batch).then_some("WHOLE");
         words.arg(("BLOCK", milliseconds(WORKER_BLOCK_TIME), whole));
         let renewed = Stopwatch::start();
-        let Some(batch) = GroupBatch::read(&self.send(words, WORKER_BLOCK_TIME).await?)? else {
+        let Some(batch) = GroupBatch::read(&send(words, WORKER_BLOCK_TIME).await?)? else {
             return Ok(());
         };
-        self.session.observe_position(batch.position);
+        context.session.observe_position(batch.position);
         let next = batch.events.first().map_or(batch.next, |it| it.partition_sequence);
-        let progress = LeaseProgress {
-            next,
-            acknowledged: next,
-            renewed,
-            handler_started: Stopwatch::start(),
-            phase: LeasePhase::Held,
-        };
+        let progress = LeaseProgress { next, acknowledged: next, renewed, phase: LeasePhase::Held };
         let lease = Arc::new(Lease {
-            context: Arc::clone(self),
+            context: Arc::clone(context),
             delivery: batch.delivery,
             duration,
             progress: Mutex::new(progress),
         });
-        system::runtime()
-            .spawn(keep_lease_alive(Arc::downgrade(&lease), ACK_INTERVAL.min(duration / 6)));
-        lease.process(batch).await;
+        let (weak, worker) = (Arc::downgrade(&lease), context.worker.clone());
+        system::runtime().spawn(async move {
+            worker.run_until_halted(keep_lease_alive(weak, ACK_INTERVAL.min(duration / 6))).await;
+        });
+        lease.process(batch, self.input, &self.handler).await;
         if lease.progress().phase == LeasePhase::Lost {
             // An update may have shortened it.
-            *known_lease = None;
+            self.known_lease = None;
         }
         Ok(())
-    }
-
-    async fn run_handler(&self, events: Vec<RawEvent>) -> Result<(), HandlerError> {
-        let mut handled = pin!(async {
-            let hook = self.session.hooks.span.as_ref();
-            let span = hook.map_or_else(Span::none, |hook| hook(&self.group, &events));
-            let handling = span.in_scope(|| (self.handler)(events))?;
-            handling.instrument(span).await
-        });
-        poll_fn(|context| {
-            catch_unwind(AssertUnwindSafe(|| handled.as_mut().poll(context)))
-                .unwrap_or_else(|_| Poll::Ready(Err(HandlerError::panicked())))
-        })
-        .await
-    }
-
-    async fn send(&self, words: Cmd, block: Duration) -> Result<Value, Error> {
-        let channel = ConnectionKind::Worker(self.worker.stop_signal());
-        self.session.send(words, SendOptions { channel, block, ..SendOptions::default() }).await
-    }
-
-    fn stop_with(&self, error: Error) {
-        tracing::error!(group = self.group, %error, "a worker has stopped");
-        self.worker.fail(error);
     }
 }
 
@@ -134,7 +104,6 @@ struct LeaseProgress {
     acknowledged: u64,
     /// It starts when the request is sent, because the lease starts no earlier.
     renewed: Stopwatch,
-    handler_started: Stopwatch,
     phase: LeasePhase,
 }
 
@@ -146,9 +115,9 @@ enum LeasePhase {
 }
 
 impl Lease {
-    async fn process(&self, batch: GroupBatch) {
+    async fn process(&self, batch: GroupBatch, input: HandlerInput, handler: &Handler) {
         let (job, first) = (&self.context, self.progress().next);
-        let is_single = job.input == HandlerInput::Event;
+        let is_single = input == HandlerInput::Event;
         let delivery = Some(self.delivery.number);
         let events = batch.events.into_iter().filter_map(RawEvent::from_non_snapshot);
         let mut events = events.map(|event| Event { delivery, ..event }).peekable();
@@ -158,15 +127,18 @@ impl Lease {
             if !self.advance(next).await {
                 return;
             }
-            if job.worker.stop_signal().is_set() {
+            if job.is_stopping() || job.is_full() {
                 return self.end(self.build_command("RELEASE", next)).await;
             }
             let portion = events.by_ref().take(if is_single { 1 } else { usize::MAX }).collect();
-            let Err(HandlerError { error, reason, parks }) = job.run_handler(portion).await else {
+            let handler = Arc::clone(handler);
+            let Err(HandlerError { error, reason, parks }) =
+                job.handle(portion, move |it| handler(it)).await
+            else {
                 continue;
             };
             tracing::error!(
-                group = job.group,
+                group = job.worker.name(),
                 stream,
                 version,
                 error = &*error,
@@ -177,8 +149,7 @@ impl Lease {
             }
             // The batch counts the tries of its first event only.
             let failures = if next == first { batch.tries.saturating_sub(1) } else { 0 };
-            let delay =
-                FAIL_DELAY_MIN.saturating_mul(2_u32.saturating_pow(failures)).min(FAIL_DELAY_MAX);
+            let delay = failure_delay(failures);
             let failed = if is_single { next.to_string() } else { "*".to_owned() };
             return self
                 .end(self.build_command("FAIL", (failed, milliseconds(delay), reason)))
@@ -191,7 +162,7 @@ impl Lease {
     async fn advance(&self, next: u64) -> bool {
         let LeaseProgress { phase, renewed, .. } = {
             let mut progress = lock(&self.progress);
-            (progress.next, progress.handler_started) = (next, Stopwatch::start());
+            progress.next = next;
             *progress
         };
         // After a pause or an outage, another worker may already have these events.
@@ -224,27 +195,30 @@ impl Lease {
     }
 
     async fn send(&self, words: Cmd) -> Result<Value, Error> {
-        let target = Target::Partition(self.delivery.partition);
-        let channel = ConnectionKind::Worker(self.context.worker.stop_signal());
-        let options = SendOptions { target, channel, ..SendOptions::default() };
-        self.context.session.send(words, options).await
+        self.context.send(words, Target::Partition(self.delivery.partition), Duration::ZERO).await
     }
 
     fn abandon(&self, error: Error) {
         lock(&self.progress).phase = LeasePhase::Lost;
-        if matches!(
-            error,
-            Error::NotFound { .. } | Error::Unavailable { .. } | Error::Closed { .. }
-        ) {
-            tracing::warn!(group = self.context.group, %error, "a batch will be delivered again");
-        } else {
-            self.context.stop_with(error);
+        let worker = &self.context.worker;
+        let blocked = worker.health().blocked_since(self.progress().renewed);
+        match error {
+            Error::NotFound { .. } if blocked.is_some_and(|it| it > self.duration / 2) => {
+                tracing::warn!(
+                    group = worker.name(),
+                    "a batch will be delivered again, because a handler has blocked the runtime until the lease expired: move blocking work to spawn_blocking, or lengthen the lease"
+                );
+            }
+            Error::NotFound { .. } | Error::Unavailable { .. } | Error::Closed { .. } => {
+                tracing::warn!(group = worker.name(), %error, "a batch will be delivered again");
+            }
+            _ => self.context.stop_with(error),
         }
     }
 
     fn build_command(&self, subcommand: &str, arguments: impl ToRedisArgs) -> Cmd {
         let Delivery { partition, number } = self.delivery;
-        words!["EGROUP", subcommand, &self.context.group, partition.get(), number, arguments]
+        words!["EGROUP", subcommand, self.context.worker.name(), partition.get(), number, arguments]
     }
 
     fn progress(&self) -> LeaseProgress {
@@ -257,16 +231,13 @@ async fn keep_lease_alive(lease: Weak<Lease>, tick: Duration) {
     loop {
         system::sleep(tick).await;
         let Some(lease) = lease.upgrade() else { return };
-        let LeaseProgress { next, acknowledged, renewed, handler_started, phase: LeasePhase::Held } =
+        let LeaseProgress { next, acknowledged, renewed, phase: LeasePhase::Held } =
             lease.progress()
         else {
             return;
         };
-        let is_in_time = handler_started.elapsed() <= lease.context.handler_timeout;
-        if next > acknowledged || (is_in_time && renewed.elapsed() > lease.duration / 3) {
+        if next > acknowledged || renewed.elapsed() > lease.duration / 3 {
             lease.renew().await;
-        } else if renewed.elapsed() > lease.duration {
-            lease.abandon(Error::unavailable("the handler has exceeded handler_timeout"));
         }
     }
 }

@@ -53,7 +53,7 @@ pub enum Error {
     /// The database was restored or replaced. Rebuild what was derived from its events, and connect again.
     #[non_exhaustive]
     DatabaseChanged { message: String },
-    /// The group has not handled the write's events of `stream` in time.
+    /// The group or projection has not handled the write's events of `stream` in time.
     #[non_exhaustive]
     WaitTimeout { message: String, stream: String },
     /// The group will not handle the write until `stream` is retried.
@@ -93,6 +93,21 @@ impl Error {
 
     pub(super) fn closed() -> Self {
         Self::Closed { message: "the store is closed".into() }
+    }
+
+    /// Ends a `wait` that got no answer. [`Self::waiting_for`] completes it.
+    pub(super) fn silent_wait() -> Self {
+        Self::WaitTimeout { message: String::new(), stream: String::new() }
+    }
+
+    /// Says what a [`Self::silent_wait`] was waiting for, and returns other errors unchanged.
+    pub(super) fn waiting_for(self, stream: &str, message: impl FnOnce() -> String) -> Self {
+        match self {
+            Self::WaitTimeout { message: old, .. } if old.is_empty() => {
+                Self::WaitTimeout { message: message(), stream: stream.to_owned() }
+            }
+            other => other,
+        }
     }
 
     pub(super) fn wrong_version(

@@ -8,15 +8,17 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use sierradb_protocol::reply::TaggedEvent;
-use sierradb_protocol::{PartitionId, Position};
+use sierradb_protocol::{PartitionId, Position, Selector};
 use uuid::Uuid;
 
-use super::codec::{Codec, decode_error};
-use super::error::Error;
+use super::Store;
+use super::codec::decode_error;
+use super::error::{BoxError, Error};
+use super::warnings::Warning;
 use crate::snapshot;
 
-const NOTICE_TYPE: &str = "sierradb.erased";
-const NOTICE_PREFIX: &[u8] = b"sierradb.erased.";
+pub(super) const NOTICE_TYPE: &str = "sierradb.erased";
+pub(super) const NOTICE_PREFIX: &str = "sierradb.erased.";
 
 /// A stored event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +26,7 @@ const NOTICE_PREFIX: &[u8] = b"sierradb.erased.";
 pub struct Event<E> {
     /// The data, or `None` if the event is erased or its type is unknown.
     pub data: Option<E>,
-    /// The type, which the protocol and [`Selector`](super::Selector) call its name.
+    /// The type, which the protocol and [`Selector`](super::Selector) call its name. An upgraded event has its new type.
     pub event_type: String,
     /// The tags.
     pub tags: Vec<String>,
@@ -86,23 +88,43 @@ impl RawEvent {
 
 /// Reads the payload `{"event_ids":["…"]}` of a notice, also without the feature `json`.
 fn erased_ids(event: &TaggedEvent) -> Vec<Uuid> {
-    // Permissions protect only the streams of notices. Any writer can use their type.
-    if event.event_name != NOTICE_TYPE || !event.stream_id.starts_with(NOTICE_PREFIX) {
+    if !is_notice(&event.stream_id, &event.event_name) {
         return Vec::new();
     }
     event.payload.split(|it| *it == b'"').filter_map(|it| Uuid::try_parse_ascii(it).ok()).collect()
 }
 
-pub(super) fn decode<E>(
-    codec: &dyn Codec<E>,
-    events: Vec<RawEvent>,
-) -> Result<Vec<Event<E>>, Error> {
+fn is_notice(stream: &[u8], event_type: &[u8]) -> bool {
+    // Permissions protect only the streams of notices. Any writer can use their type.
+    event_type == NOTICE_TYPE.as_bytes() && stream.starts_with(NOTICE_PREFIX.as_bytes())
+}
+
+/// Returns the data of a payload, and its current type if that is not the stored one.
+pub(super) fn decode_payload<E>(
+    store: &Store<E>,
+    stream: &str,
+    stored: &str,
+    payload: Option<&[u8]>,
+) -> Result<(Option<E>, Option<String>), BoxError> {
+    let (codec, types) = (&store.codec, &store.scope.session.types);
+    if is_notice(stream.as_bytes(), stored.as_bytes()) {
+        return Ok((payload.map_or(Ok(None), |it| codec.inner.decode_notice(it))?, None));
+    }
+    let data = payload.map_or(Ok(None), |it| codec.inner.decode(stored, it))?;
+    let name = types.upgraded(stored);
+    let alias = data.as_ref().and_then(|data| codec.resolve_alias(types, name, data));
+    Ok((data, alias.or_else(|| (name != stored).then(|| name.to_owned()))))
+}
+
+pub(super) fn decode<E>(store: &Store<E>, events: Vec<RawEvent>) -> Result<Vec<Event<E>>, Error> {
     let mut decoded = Vec::with_capacity(events.len());
     for raw in events {
-        let data = raw.data.map_or(Ok(None), |payload| codec.decode(&raw.event_type, &payload));
+        let (data, current) =
+            decode_payload(store, &raw.stream, &raw.event_type, raw.data.as_deref())
+                .map_err(|error| decode_error(&raw.stream, raw.version, &error))?;
         decoded.push(Event {
-            data: data.map_err(|error| decode_error(&raw.stream, raw.version, &error))?,
-            event_type: raw.event_type,
+            data,
+            event_type: current.unwrap_or(raw.event_type),
             tags: raw.tags,
             id: raw.id,
             stream: raw.stream,
@@ -153,12 +175,15 @@ impl<E> From<E> for NewEvent<E> {
 pub(super) struct Metadata {
     #[cfg(feature = "json")]
     pub(super) entries: serde_json::Map<String, serde_json::Value>,
+    /// The key of an entry that has lost its number.
+    #[cfg(feature = "json")]
+    pub(super) non_finite: Option<String>,
 }
 
 #[cfg(not(feature = "json"))]
 impl Metadata {
-    fn encode(self, _call: &Self) -> Vec<u8> {
-        Vec::new()
+    fn encode(self, _call: &Self) -> Result<Vec<u8>, Error> {
+        Ok(Vec::new())
     }
 
     pub(super) fn is_same(left: &[u8], right: &[u8]) -> bool {
@@ -175,21 +200,47 @@ pub(super) struct EncodedEvent {
     pub(super) tags: Vec<String>,
 }
 
+impl EncodedEvent {
+    pub(super) fn matches(&self, selector: &Selector) -> bool {
+        let has_tag = |tag: &[u8]| self.tags.iter().any(|it| it.as_bytes() == tag);
+        selector.matches(self.stream.as_bytes(), self.event_type.as_bytes(), has_tag)
+    }
+}
+
+/// Encodes events, and shows each to `inspect` together with its data.
 pub(super) fn encode<E>(
-    codec: &dyn Codec<E>,
+    store: &Store<E>,
     stream: &str,
     events: impl IntoIterator<Item: Into<NewEvent<E>>>,
     call: &Metadata,
+    inspect: impl Fn(&E, &EncodedEvent),
 ) -> Result<Vec<EncodedEvent>, Error> {
     let mut encoded = Vec::new();
     for event in events {
         let NewEvent { data, tags, metadata } = event.into();
-        let (event_type, payload) = codec
-            .encode(&data)
+        let (event_type, payload) = (store.codec.inner.encode(&data))
             .map_err(|error| Error::invalid(format!("failed to encode an event: {error}")))?;
-        let metadata = metadata.encode(call);
-        let stream = stream.to_owned();
-        encoded.push(EncodedEvent { stream, event_type, payload, metadata, tags });
+        let metadata = metadata.encode(call)?;
+        let event = EncodedEvent { stream: stream.to_owned(), event_type, payload, metadata, tags };
+        inspect(&data, &event);
+        encoded.push(event);
     }
     Ok(encoded)
+}
+
+/// Warns if an event comes back unequal, for a reason that the codec cannot see, such as a skipped field.
+pub(super) fn warn_if_altered<E: PartialEq>(store: &Store<E>, data: &E, event: &EncodedEvent) {
+    let (session, event_type) = (&store.scope.session, event.event_type.as_str());
+    // The codec of a program that only writes may leave `decode` unimplemented, so only an enum's is asked.
+    if session.types.known.is_some()
+        && session.types.upgraded(event_type) == event_type
+        && let Ok(Some(decoded)) = store.codec.inner.decode(event_type, &event.payload)
+        && decoded != *data
+        && session.warnings.is_first(Warning::AlteredEvent, event_type)
+    {
+        tracing::warn!(
+            event_type,
+            "an event will be read back with other data: check its skipped fields and untagged enums"
+        );
+    }
 }

@@ -1,5 +1,6 @@
 //! Translates filters to the arguments of a command.
 
+use bytes::Bytes;
 use sierradb_protocol::{Filter, Selector};
 
 use super::error::Error;
@@ -28,6 +29,21 @@ pub(super) fn to_conditions(filter: &Filter) -> Result<Vec<Arguments>, Error> {
         ));
     }
     Ok(encode_alternatives(filter))
+}
+
+/// Returns the names in each alternative of a filter that the server has sent as arguments.
+pub(super) fn names_of_alternatives(arguments: &[Bytes]) -> Vec<Vec<Bytes>> {
+    let (mut alternatives, mut names, mut words) = (Vec::new(), Vec::new(), arguments.iter());
+    while let Some(keyword) = words.next() {
+        match &keyword[..] {
+            b"OR" => alternatives.push(std::mem::take(&mut names)),
+            b"NAME" => names.extend(words.next().cloned()),
+            b"NOPAYLOAD" => {}
+            _ => drop(words.next()),
+        }
+    }
+    alternatives.push(names);
+    alternatives
 }
 
 /// A filter that matches everything has one alternative without arguments.

@@ -13,16 +13,26 @@ use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use sierradb_protocol::{Filter, PartitionId, Position, Value};
 
 use super::Store;
+use super::consumer::{self, Handler, HandlerInput};
 use super::error::Error;
 use super::event::{self, Event};
 use super::filter;
-use super::limits::{ACK_INTERVAL, READ_BLOCK_TIME};
+use super::handler::HandlerError;
+use super::limits::{ACK_INTERVAL, PARKED_LIST_MAX, READ_BLOCK_TIME, SEEK_ATTEMPTS_MAX};
 use super::router::Target;
 use super::session::{BoxFuture, SendOptions, words};
-use super::worker::{Handler, HandlerError, HandlerInput, Worker, WorkerOptions};
+use super::warnings::Warning;
+use super::worker::{Worker, WorkerOptions};
 use super::write::Receipt;
 use crate::group::milliseconds;
 use crate::system::{self, Stopwatch};
+
+/// Parts of the server's refusals.
+const OTHER_ARGUMENTS: &str = "exists with other arguments";
+const HAS_PARKED: &str = "has parked streams";
+
+const WIDEN_ADVICE: &str =
+    "open the group by its name alone, and call seek(Start::Pending, …) with the same filter once";
 
 /// A consumer group, which delivers each event at least once to one of its workers.
 ///
@@ -44,25 +54,58 @@ impl<E> Group<E> {
         if filter.is_none() && start.is_none() && settings.0.is_empty() {
             match group.info().await {
                 Err(Error::NotFound { .. }) => {}
-                info => return info.map(|_| group),
+                info => {
+                    group.warn_if_narrow(&info?);
+                    return Ok(group);
+                }
             }
         }
-        let filter = filter::into_arguments(&filter.unwrap_or_default())?;
-        let start = start.unwrap_or(Start::Earliest).into_arguments();
-        match group.send("CREATE", (start, settings.0, filter)).await {
+        let (filter, types) = (filter.unwrap_or_default(), &store.scope.session.types);
+        let start = start.unwrap_or(Start::Earliest).into_arguments()?;
+        let create = |filter: &Filter| {
+            let filter = filter::into_arguments(filter)?;
+            Ok::<_, Error>(group.send("CREATE", (&start, &settings.0, filter)))
+        };
+        let (wide, narrow) = (store.widen(&filter), types.upgrade_families.widen(&filter));
+        let mut created = create(&wide)?.await;
+        if wide != narrow && is_refusal(&created, OTHER_ARGUMENTS) {
+            created = create(&narrow)?.await;
+            if created.is_ok() {
+                group.warn_of_missing_names();
+            }
+        }
+        match created {
             Err(Error::Denied { message, code }) => Err(Error::Denied {
                 message: message + "; to open an existing group, pass no options",
                 code,
             }),
-            Err(Error::Invalid { message, code })
-                if message.contains("exists with other arguments") =>
-            {
-                let message = format!(
-                    "{message}. In this package, call group.update for settings, or group.seek for the filter, start or lanes"
-                );
+            Err(Error::Invalid { mut message, code }) if message.contains(OTHER_ARGUMENTS) => {
+                message += ". In this package, call group.update for settings, or group.seek for the filter, start or lanes";
+                if types.families().appear_in(&filter) {
+                    message += ". The filter includes the old and new names of its types. If the group lacks some, ";
+                    message += WIDEN_ADVICE;
+                }
                 Err(Error::Invalid { message, code })
             }
             reply => reply.map(|_| group),
+        }
+    }
+
+    /// Warns if an alternative of the group's filter has only some names of a type.
+    fn warn_if_narrow(&self, info: &GroupInfo) {
+        let families = self.store.scope.session.types.families();
+        let names = filter::names_of_alternatives(&info.filter);
+        if names.iter().any(|it| !families.missing(it).is_empty()) {
+            self.warn_of_missing_names();
+        }
+    }
+
+    fn warn_of_missing_names(&self) {
+        if self.store.scope.session.warnings.is_first(Warning::NarrowGroup, &self.name) {
+            tracing::warn!(
+                group = self.name,
+                "the group misses events, because its filter lacks old or new names of their type: {WIDEN_ADVICE}"
+            );
         }
     }
 
@@ -113,57 +156,78 @@ impl<E> Group<E> {
         E: 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let codec = Arc::clone(&self.store.codec);
+        let store = self.store.clone();
         let handler: Handler =
-            Box::new(move |events| Ok(Box::pin(handler(event::decode(&*codec, events)?))));
-        Worker::start(&self.store.scope.session, &self.name, options, portion, handler)
+            Arc::new(move |events| Ok(Box::pin(handler(event::decode(&store, events)?))));
+        Worker::start(&self.store.scope.session, &self.name, options, |context| {
+            Box::pin(consumer::run(context, portion, Arc::clone(&handler)))
+        })
     }
 
     /// Waits until the group has handled the last event of each stream of a write.
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::WaitTimeout`] or [`Error::Parked`].
+    /// Fails with [`Error::WaitTimeout`] or [`Error::Parked`]. It ends within a quarter of a second after the timeout,
+    /// even if the server is silent. With a timeout of zero, it checks once, for up to a second.
     pub async fn wait(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
         let Some(partition) = receipt.partition else { return Ok(()) };
-        let (name, started) = (&self.name, Stopwatch::start());
-        for (stream, &sequence) in &receipt.sequences {
-            loop {
-                let left = timeout.saturating_sub(started.elapsed());
-                let how = SendOptions {
-                    target: Target::Partition(partition),
-                    timeout: Some(left),
-                    ..SendOptions::blocking(left.min(READ_BLOCK_TIME))
-                };
-                let block_ms = milliseconds(how.block);
-                let words = words!["EGROUP", "WAIT", name, partition.get(), sequence, block_ms];
-                if self.store.scope.session.send(words, how).await?.boolean()? {
-                    break;
+        let (started, mut current) = (Stopwatch::start(), "");
+        let wait = async {
+            for (stream, &sequence) in &receipt.sequences {
+                current = stream;
+                let left = || timeout.saturating_sub(started.elapsed());
+                while !self.is_done(partition, stream, sequence, left).await? {
+                    if left().is_zero() {
+                        return Err(Error::silent_wait());
+                    }
+                    system::sleep(ACK_INTERVAL.min(left())).await;
                 }
-                let holds = |it: &ParkedStream| {
-                    it.partition == partition
-                        && it.stream_id == *stream
-                        && it.partition_sequence <= sequence
-                        && !it.is_retrying
-                };
-                if let Some(ParkedStream { reason, .. }) =
-                    self.parked().await?.into_iter().find(holds)
-                {
-                    let message = format!(
-                        "group {name:?} has parked stream {stream:?} ({reason}): fix the cause, and then call retry unless the group has revisit"
-                    );
-                    return Err(Error::Parked { message, stream: stream.clone() });
-                }
-                if started.elapsed() >= timeout {
-                    let message = format!(
-                        "group {name:?} has not handled the write to stream {stream:?} in time: check that its workers run, and see info() for their last error"
-                    );
-                    return Err(Error::WaitTimeout { message, stream: stream.clone() });
-                }
-                system::sleep(ACK_INTERVAL).await;
             }
+            Ok(())
+        };
+        let waited = self.store.scope.session.limit_wait(timeout, wait).await;
+        waited.map_err(|error| {
+            error.waiting_for(current, || {
+                format!(
+                    "group {:?} has not handled the write to stream {current:?} in time: check that the server answers and the workers run, and see info() for their last error",
+                    self.name
+                )
+            })
+        })
+    }
+
+    /// Waits briefly for one event, and fails if its stream is parked.
+    async fn is_done(
+        &self,
+        partition: PartitionId,
+        stream: &str,
+        sequence: u64,
+        left: impl Fn() -> Duration,
+    ) -> Result<bool, Error> {
+        let (session, name) = (&self.store.scope.session, &self.name);
+        let (target, block) = (Target::Partition(partition), left().min(READ_BLOCK_TIME));
+        let words = words!["EGROUP", "WAIT", name, partition.get(), sequence, milliseconds(block)];
+        let how = SendOptions { target, block, ..SendOptions::waiting(left()) };
+        if session.send(words, how).await?.boolean()? {
+            return Ok(true);
         }
-        Ok(())
+        let parked = session.send(words!["EGROUP", "PARKED", name], SendOptions::waiting(left()));
+        let holds = |it: &ParkedStream| {
+            it.partition == partition
+                && it.stream_id == stream
+                && it.partition_sequence <= sequence
+                && !it.is_retrying
+        };
+        let Some(ParkedStream { reason, .. }) =
+            ParkedStream::read_all(&parked.await?)?.into_iter().find(holds)
+        else {
+            return Ok(false);
+        };
+        let message = format!(
+            "group {name:?} has parked stream {stream:?} ({reason}): fix the cause, and then call retry unless the group has revisit"
+        );
+        Err(Error::Parked { message, stream: stream.to_owned() })
     }
 
     /// Returns the settings of the group, and its progress in each partition.
@@ -195,11 +259,46 @@ impl<E> Group<E> {
         filter: Option<Filter>,
         lanes: Option<u32>,
     ) -> Result<(), Error> {
-        let filter = filter.as_ref().map(filter::into_arguments).transpose()?;
+        let filter = filter.map(|it| filter::into_arguments(&self.store.widen(&it))).transpose()?;
         let all = filter.as_ref().is_some_and(Vec::is_empty).then_some("ALL");
-        self.send("SEEK", (to.into_arguments(), lanes.map(|it| ("LANES", it)), all, filter))
-            .await
-            .map(drop)
+        let options = (lanes.map(|it| ("LANES", it)), all, filter);
+        let mut attempts = 0;
+        loop {
+            let start = if to == Start::Pending { self.pending().await? } else { to.clone() };
+            let moved = self.send("SEEK", (start.into_arguments()?, &options)).await;
+            attempts += 1;
+            let has_parked = is_refusal(&moved, HAS_PARKED);
+            match moved {
+                // Another stream has been parked in the meantime.
+                Err(_) if has_parked && to == Start::Pending && attempts < SEEK_ATTEMPTS_MAX => {}
+                Err(Error::Invalid { mut message, code }) if has_parked && to == Start::Current => {
+                    message += ". In this package, seek to Start::Pending to deliver them again";
+                    return Err(Error::Invalid { message, code });
+                }
+                moved => return moved.map(drop),
+            }
+        }
+    }
+
+    /// Returns the start that skips no unfinished event.
+    async fn pending(&self) -> Result<Start, Error> {
+        // The positions are read first, so a stream that is parked later lies after them.
+        let (info, parked) = (self.info().await?, self.parked().await?);
+        if parked.len() >= PARKED_LIST_MAX {
+            return Err(Error::invalid(format!(
+                "group {:?} has too many parked streams to list: call retry to finish some of them first",
+                self.name
+            )));
+        }
+        let mut sequences = BTreeMap::new();
+        for ParkedStream { partition, partition_sequence, .. } in parked {
+            let oldest = sequences.entry(partition).or_insert(partition_sequence);
+            *oldest = partition_sequence.min(*oldest);
+        }
+        for it in info.partitions {
+            sequences.entry(it.partition).and_modify(|oldest| *oldest = it.next.min(*oldest));
+        }
+        Ok(if sequences.is_empty() { Start::Current } else { Start::Sequences(sequences) })
     }
 
     /// Lists up to 10,000 parked streams.
@@ -252,6 +351,10 @@ impl<E> Group<E> {
     }
 }
 
+fn is_refusal(reply: &Result<Value, Error>, text: &str) -> bool {
+    matches!(reply, Err(Error::Invalid { message, .. }) if message.contains(text))
+}
+
 impl<E> Clone for Group<E> {
     fn clone(&self) -> Self {
         Self { store: self.store.clone(), name: self.name.clone() }
@@ -274,11 +377,19 @@ pub enum Start {
     Time(SystemTime),
     /// After the event with this position. It needs SierraDB 0.8.0.
     After(Position),
+    /// Where it is, but back at the oldest parked event of each partition. Later events of those partitions are delivered
+    /// again. Only a seek accepts this.
+    Pending,
 }
 
 impl Start {
-    fn into_arguments(self) -> (&'static str, &'static str, Vec<String>) {
-        match self {
+    fn into_arguments(self) -> Result<(&'static str, &'static str, Vec<String>), Error> {
+        Ok(match self {
+            Self::Pending => {
+                return Err(Error::invalid(
+                    "a new group has no pending events: choose another start",
+                ));
+            }
             Self::Earliest => ("FROM", "0", Vec::new()),
             Self::Latest => ("FROM", "LATEST", Vec::new()),
             Self::Current => ("FROM", "CURRENT", Vec::new()),
@@ -292,7 +403,7 @@ impl Start {
                 "MAP",
                 map.iter().map(|(it, next)| format!("{}={next}", it.get())).collect(),
             ),
-        }
+        })
     }
 }
 

@@ -1,5 +1,8 @@
 //! Stores the variants of a serde enum as events with JSON payloads.
 
+mod aliases;
+mod shape;
+
 use serde::de::value::StrDeserializer;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, VariantAccess, Visitor,
@@ -10,6 +13,9 @@ use serde_json::de::SliceRead;
 
 use super::codec::Codec;
 use super::error::BoxError;
+use super::event::NOTICE_TYPE;
+use super::event_types::EventTypes;
+use shape::Shape;
 
 const NOT_AN_ENUM: &str = "the events must be an enum without #[serde(tag)] or #[serde(untagged)]: change it, or use another codec";
 
@@ -17,27 +23,74 @@ const NOT_AN_ENUM: &str = "the events must be an enum without #[serde(tag)] or #
 ///
 /// The name of a variant is the event's type, and its content is the payload. So `Deposited { amount: 5 }` has the
 /// payload `{"amount":5}`, and a unit variant has `{}`. `#[serde(rename)]` and `#[serde(alias)]` apply, and a variant with
-/// `#[serde(other)]` stands for all unknown types. Data that could not be read back, such as a NaN, is refused.
+/// `#[serde(other)]` stands for all unknown types. Data that would be read back differently, such as a NaN or `Some(None)`,
+/// is refused.
+///
+/// An alias works like [`Upgrades::rename`](super::Upgrades::rename), except that an erased event keeps its stored name.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Json;
 
 impl<E: Serialize + DeserializeOwned> Codec<E> for Json {
     fn encode(&self, data: &E) -> Result<(String, Vec<u8>), BoxError> {
         let (event_type, payload) = split_variant(&serde_json::to_vec(data)?).ok_or(NOT_AN_ENUM)?;
+        let shape = Shape::of(data)?;
         // An unreadable event would fail every later load of its stream.
-        Codec::<E>::decode(self, &event_type, &payload)?
-            .ok_or("its variant cannot be deserialized")?;
+        let decoded = Codec::<E>::decode(self, &event_type, &payload)
+            .map_err(|error| unreadable(&shape, &error))?;
+        check_unchanged(&shape, &decoded.ok_or("its variant cannot be deserialized")?)?;
         Ok((event_type, payload))
     }
 
     fn decode(&self, event_type: &str, payload: &[u8]) -> Result<Option<E>, BoxError> {
-        let payload = if payload.is_empty() { b"{}" } else { payload };
+        let payload = or_empty(payload);
         let mut variant = VariantDeserializer { event_type, payload, is_unknown: false };
         match E::deserialize(&mut variant) {
             Err(_) if variant.is_unknown => Ok(None),
             data => Ok(Some(data?)),
         }
     }
+
+    fn decode_notice(&self, payload: &[u8]) -> Result<Option<E>, BoxError> {
+        self.decode(NOTICE_TYPE, payload)
+    }
+
+    fn event_types(&self) -> Result<EventTypes, BoxError> {
+        Ok(aliases::event_types::<E>())
+    }
+}
+
+pub(super) fn or_empty(payload: &[u8]) -> &[u8] {
+    if payload.is_empty() { b"{}" } else { payload }
+}
+
+fn check_unchanged(shape: &Shape, decoded: &impl Serialize) -> Result<(), BoxError> {
+    let Some(path) = shape.difference(&Shape::of(decoded)?) else { return Ok(()) };
+    Err(format!(
+        "{} would be read back as another value: avoid numbers that are not finite, a Some whose content is null, and attributes that apply in one direction only",
+        describe(&path)
+    )
+    .into())
+}
+
+/// Explains why JSON cannot be decoded. Most messages of serde would quote a value.
+fn unreadable(shape: &Shape, error: &BoxError) -> BoxError {
+    let text = error.to_string();
+    if let Some(path) = shape.non_finite() {
+        let path = describe(&path);
+        format!("{path} is not finite, which JSON cannot express: use an Option or a string").into()
+    } else if [NOT_AN_ENUM, "missing field", "recursion limit"]
+        .iter()
+        .any(|it| text.starts_with(it))
+    {
+        text.into()
+    } else {
+        let place = text.rsplit_once(" at line 1").map_or("", |it| it.1);
+        format!("its JSON cannot be deserialized (line 1{place}): check that Serialize and Deserialize agree").into()
+    }
+}
+
+fn describe(path: &str) -> String {
+    path.strip_prefix('.').map_or_else(|| "the value".to_owned(), |it| format!("`{it}`"))
 }
 
 /// Splits `{"Name":content}` or `"Name"`. A `serde_json::Value` would reorder the fields and refuse 128-bit numbers.
@@ -55,10 +108,18 @@ pub(super) fn encode_state<S: Serialize + DeserializeOwned + PartialEq>(
     state: &S,
 ) -> Result<Vec<u8>, BoxError> {
     let payload = serde_json::to_vec(state)?;
-    if decode_state::<S>(&payload)? != *state {
-        return Err(
-            "JSON changes the state: check its skipped fields and floating-point numbers".into()
-        );
+    let (shape, shared) = Shape::with_sharing(state)?;
+    if let Some(path) = shared {
+        return Err(format!(
+            "{} may share a mutable value with another part of the state, and JSON would split it: store the value once, and refer to it by an id",
+            describe(&path)
+        )
+        .into());
+    }
+    let decoded = decode_state::<S>(&payload).map_err(|error| unreadable(&shape, &error))?;
+    check_unchanged(&shape, &decoded)?;
+    if decoded != *state {
+        return Err("JSON changes the state: check its skipped fields and untagged enums".into());
     }
     Ok(payload)
 }
@@ -139,71 +200,4 @@ impl<'de> VariantAccess<'de> for &mut VariantDeserializer<'de> {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde::Deserialize;
-
-    use super::*;
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum Shop {
-        Opened,
-        #[serde(alias = "Charged")]
-        Paid {
-            to: Option<String>,
-            amount: Option<u128>,
-        },
-        #[serde(rename = "\"weighed\":")]
-        Weighed(f64),
-        Moved(u8, u8),
-        Nested(Box<Shop>),
-    }
-
-    fn decode(event_type: &str, payload: &str) -> Result<Option<Shop>, BoxError> {
-        Json.decode(event_type, payload.as_bytes())
-    }
-
-    #[test]
-    fn a_variant_is_stored_as_its_name_and_content() {
-        let paid = Shop::Paid { to: Some("é".into()), amount: Some(1 << 64) };
-        for (data, name, payload) in [
-            (Shop::Opened, "Opened", "{}"),
-            (paid, "Paid", r#"{"to":"é","amount":18446744073709551616}"#),
-            (Shop::Weighed(1.5), "\"weighed\":", "1.5"),
-            (Shop::Moved(1, 2), "Moved", "[1,2]"),
-        ] {
-            assert_eq!(Json.encode(&data).unwrap(), (name.into(), payload.into()));
-            assert_eq!(decode(name, payload).unwrap(), Some(data));
-        }
-        assert_eq!(decode("Charged", "").unwrap(), Some(Shop::Paid { to: None, amount: None }));
-    }
-
-    #[test]
-    fn an_unknown_type_has_no_data_but_an_invalid_payload_is_an_error() {
-        assert_eq!(decode("Closed", "not JSON").unwrap(), None);
-        for (name, payload) in [("Paid", "{} {}"), ("Paid", "[]"), ("Nested", "\"Closed\"")] {
-            assert!(decode(name, payload).is_err(), "{payload}");
-        }
-    }
-
-    #[test]
-    fn a_catch_all_variant_takes_unknown_types() {
-        #[derive(Debug, PartialEq, Serialize, Deserialize)]
-        enum Lenient {
-            #[serde(other)]
-            Other,
-        }
-        assert_eq!(Json.decode("Closed", b"\xff").unwrap(), Some(Lenient::Other));
-    }
-
-    #[test]
-    fn data_that_cannot_be_read_back_is_refused() {
-        #[derive(Serialize, Deserialize)]
-        #[serde(tag = "type")]
-        enum Tagged {
-            Opened,
-        }
-        assert_eq!(Json.encode(&Tagged::Opened).unwrap_err().to_string(), NOT_AN_ENUM);
-        assert!(Json.encode(&Shop::Weighed(f64::NAN)).is_err());
-        assert!(encode_state(&Some(None::<u8>)).is_err());
-    }
-}
+mod tests;

@@ -1,10 +1,12 @@
 //! The metadata of events, which is a JSON object, and the trace context in it.
 
+use std::any::type_name_of_val;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use tracing::Span;
 
+use super::error::Error;
 use super::event::{Event, Metadata, NewEvent, RawEvent};
 use super::options::Options;
 
@@ -48,13 +50,16 @@ impl Options {
                 entries.insert(TRACE_PARENT.into(), traceparent.into());
                 entries.extend(tracestate.map(|it| (TRACE_STATE.into(), it.into())));
             }
-            Metadata { entries }
+            Metadata { entries, ..Metadata::default() }
         }));
         self
     }
 
     /// Sets the hook that creates the span in which a handler runs. It gets the name of the group, and the distinct
-    /// contexts of the handler's events, to which the span should link.
+    /// contexts of the handler's events, to which the span should link. For a projection, the name is `projection`.
+    ///
+    /// The worker records `messaging.operation.name` and `messaging.operation.type`, and after a failure `error.type`, if
+    /// the span declares these fields as [`Empty`](tracing::field::Empty).
     #[must_use]
     pub fn handler_span(
         mut self,
@@ -71,10 +76,19 @@ impl Options {
 }
 
 impl<E> NewEvent<E> {
-    /// Sets an entry of the metadata.
+    /// Sets an entry of the metadata. A number that is not finite fails the write.
     #[must_use]
     pub fn metadata(mut self, key: impl Into<String>, value: impl Into<Value>) -> Self {
-        self.metadata.entries.insert(key.into(), value.into());
+        // The conversion turns such a number into null, so only its type still shows it.
+        let name = type_name_of_val(&value);
+        let is_float =
+            name.split(|it: char| !it.is_alphanumeric()).any(|it| matches!(it, "f32" | "f64"))
+                && !name.contains("Option<");
+        let (key, value) = (key.into(), value.into());
+        if is_float && has_null(&value) {
+            self.metadata.non_finite = Some(key.clone());
+        }
+        self.metadata.entries.insert(key, value);
         self
     }
 }
@@ -88,15 +102,24 @@ impl<E> Event<E> {
 
 impl Metadata {
     /// Adds the trace context of the call, unless the event has its own.
-    pub(super) fn encode(mut self, call: &Self) -> Vec<u8> {
+    pub(super) fn encode(mut self, call: &Self) -> Result<Vec<u8>, Error> {
+        if let Some(key) = self.non_finite {
+            return Err(Error::invalid(format!(
+                "the metadata {key:?} is not finite, which JSON cannot express: use a string"
+            )));
+        }
         if !self.entries.contains_key(TRACE_PARENT) {
             self.entries.extend(call.entries.clone());
         }
         if self.entries.is_empty() {
-            Vec::new()
-        } else {
-            Value::Object(self.entries).to_string().into()
+            return Ok(Vec::new());
         }
+        let is_nested = self.entries.values().any(|it| it.is_array() || it.is_object());
+        let encoded = Vec::from(Value::Object(self.entries).to_string());
+        if is_nested && parse(&encoded).is_empty() {
+            return Err(Error::invalid("the metadata is nested too deeply to be read: flatten it"));
+        }
+        Ok(encoded)
     }
 
     /// Compares encoded metadata without its trace context.
@@ -112,4 +135,8 @@ impl Metadata {
 
 fn parse(metadata: &[u8]) -> Map<String, Value> {
     serde_json::from_slice(metadata).unwrap_or_default()
+}
+
+fn has_null(value: &Value) -> bool {
+    value.is_null() || value.as_array().is_some_and(|items| items.iter().any(has_null))
 }

@@ -1,33 +1,25 @@
-//! Computes the state of a stream page by page, and reads and saves its snapshots.
-//!
-//! [`crate::snapshot`] defines their format, and when a snapshot belongs to a stream.
+//! Computes the state of a stream page by page, from its start or from a snapshot.
 
-use std::time::Duration;
-
-use bytes::Bytes;
 use sierradb_protocol::ExpectedVersion;
-use sierradb_protocol::limits::{POSITION_MAX, STREAM_ID_MAX_BYTES};
-use sierradb_protocol::reply::{RowBatch, TaggedBatch};
+use sierradb_protocol::reply::RowBatch;
 
 use super::Store;
-use super::codec::{Codec, decode_error};
+use super::codec::decode_error;
 use super::error::{BoxError, Error};
-use super::event::EncodedEvent;
+use super::event::decode_payload;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
 use super::session::{KeyedSession, words};
-use super::write::{expected_version, stream_check, write};
+use super::snapshots::{Snapshot, Snapshots};
+use super::warnings::Warning;
 use crate::load::LoadedEvent;
-use crate::snapshot::{
-    EVENT_NAME, FIELDS, LastEvent, events_with_ids, read_snapshot, snapshot_metadata,
-    snapshot_stream,
-};
-use crate::system;
+use crate::snapshot::{FIELDS, LastEvent, events_with_ids};
 
 /// Computes a state `S` from the data of a stream's events. A model can be a `const`.
 #[derive(Debug)]
 pub struct Model<S, E> {
     initial: fn() -> S,
     evolve: fn(S, E) -> S,
+    erased: Option<fn(S, &str) -> S>,
     format: Option<SnapshotFormat<S>>,
 }
 
@@ -51,11 +43,20 @@ pub struct Loaded<S> {
 impl<S, E> Model<S, E> {
     /// Creates a model from the state of an empty stream, and the function that returns the state after an event.
     pub const fn new(initial: fn() -> S, evolve: fn(S, E) -> S) -> Self {
-        Self { initial, evolve, format: None }
+        Self { initial, evolve, erased: None, format: None }
+    }
+
+    /// Sets the function that returns the state after an erased event, of which it gets the type. Without it, such an
+    /// event fails the load with [`Error::Removed`].
+    ///
+    /// With snapshots, each load then sends two more requests, and ignores snapshots from before the key's last erasure.
+    #[must_use]
+    pub const fn erased(self, erased: fn(S, &str) -> S) -> Self {
+        Self { erased: Some(erased), ..self }
     }
 
     /// Turns on snapshots in JSON, like [`snapshot_with`](Self::snapshot_with). A state that JSON would change is not
-    /// saved.
+    /// saved. Nor is one in which two `Rc` or `Arc` share a mutable value, as far as serde shows that.
     #[cfg(feature = "json")]
     #[must_use]
     pub const fn snapshot(self, schema: &'static str) -> Self
@@ -68,7 +69,8 @@ impl<S, E> Model<S, E> {
     /// Turns on snapshots in any format. Change `schema` whenever the state's format or `evolve` changes.
     ///
     /// A load tries to save a snapshot after applying 100 events or more, and only logs a failure. **A snapshot keeps the
-    /// data of erased events,** unless [`Store::erase`] has erased their stream.
+    /// data of erased events,** unless [`Store::erase`] has erased their stream. A state whose payload `decode` refuses
+    /// is not saved.
     #[must_use]
     pub const fn snapshot_with(
         self,
@@ -86,13 +88,47 @@ impl<S, E> Model<S, E> {
         stream: &str,
     ) -> Result<(S, Option<u64>), Error> {
         let mut replay = Replay::new(&store.scope, stream);
-        let mut state = (self.initial)();
-        if let Some(format) = &self.format
-            && let Some((last, payload)) = replay.newest_snapshot(format.schema).await?
-        {
-            match (format.decode)(&payload) {
+        let snapshots = match (&self.format, self.erased) {
+            (Some(format), None) => Snapshots::read(&store.scope, stream, format.schema).await?,
+            (Some(format), Some(_)) => {
+                Snapshots::read_after_erasures(&store.scope, stream, format.schema).await?
+            }
+            (None, _) => None,
+        };
+        let (Some(format), Some(mut snapshots)) = (&self.format, snapshots) else {
+            let state = self.replay(store, &mut replay, None).await?;
+            return Ok((state, replay.version()));
+        };
+        let state = 'replayed: {
+            let outdated = match self.replay(store, &mut replay, snapshots.current()).await {
+                Err(error @ Error::Removed { .. }) => snapshots.accept_outdated().ok_or(error)?,
+                state => break 'replayed state?,
+            };
+            replay = Replay::new(&store.scope, stream);
+            self.replay(store, &mut replay, Some(outdated)).await?
+        };
+        if let Some(last) = replay.last.filter(|_| replay.applied >= SNAPSHOT_INTERVAL) {
+            let payload = (format.encode)(&state).and_then(|payload| {
+                let unreadable = "its payload cannot be decoded: check the model's two functions";
+                (format.decode)(&payload).map_err(|_| unreadable)?;
+                Ok(payload)
+            });
+            snapshots.save(last, payload).await;
+        }
+        Ok((state, replay.version()))
+    }
+
+    async fn replay(
+        &self,
+        store: &Store<E>,
+        replay: &mut Replay<'_>,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<S, Error> {
+        let (mut state, stream) = ((self.initial)(), replay.stream);
+        if let (Some(format), Some(snapshot)) = (&self.format, snapshot) {
+            match (format.decode)(&snapshot.payload) {
                 Ok(saved) => {
-                    if replay.skip_through(last).await? {
+                    if replay.skip_through(snapshot).await? {
                         state = saved;
                     }
                 }
@@ -101,29 +137,27 @@ impl<S, E> Model<S, E> {
         }
         while let Some(event) = replay.next().await? {
             let event_type = String::from_utf8_lossy(&event.event_name);
-            state = self
-                .apply(&*store.codec, state, &event_type, &event.payload)
-                .map_err(|error| decode_error(stream, event.stream_version, &error))?;
+            state = match self.erased {
+                _ if !event.is_erased => self
+                    .apply(store, state, stream, &event_type, &event.payload)
+                    .map_err(|error| decode_error(stream, event.stream_version, &error))?,
+                Some(erased) => erased(state, replay.erased_type(&event_type)),
+                None => return Err(replay.erased_error(event.stream_version)),
+            };
         }
-        if let Some(format) = &self.format
-            && replay.applied >= SNAPSHOT_INTERVAL
-        {
-            let payload = (format.encode)(&state);
-            replay.save_snapshot(format.schema, payload).await;
-        }
-        Ok((state, replay.last.map(|it| it.stream_version)))
+        Ok(state)
     }
 
     pub(super) fn apply(
         &self,
-        codec: &dyn Codec<E>,
+        store: &Store<E>,
         state: S,
+        stream: &str,
         event_type: &str,
         payload: &[u8],
     ) -> Result<S, BoxError> {
-        let data = codec
-            .decode(event_type, payload)?
-            .ok_or_else(|| format!("it has the unknown type {event_type:?}"))?;
+        let (data, _) = decode_payload(store, stream, event_type, Some(payload))?;
+        let data = data.ok_or_else(|| format!("it has the unknown type {event_type:?}"))?;
         Ok((self.evolve)(state, data))
     }
 }
@@ -136,52 +170,27 @@ struct Replay<'a> {
     has_more: bool,
     last: Option<LastEvent>,
     applied: u64,
-    /// The version of the stream of snapshots, or `None` if that stream cannot be used.
-    snapshots: Option<ExpectedVersion>,
 }
 
 impl<'a> Replay<'a> {
     fn new(scope: &'a KeyedSession, stream: &'a str) -> Self {
-        Self {
-            scope,
-            stream,
-            page: Vec::new().into_iter(),
-            has_more: true,
-            last: None,
-            applied: 0,
-            snapshots: None,
-        }
+        Self { scope, stream, page: Vec::new().into_iter(), has_more: true, last: None, applied: 0 }
     }
 
-    async fn newest_snapshot(&mut self, schema: &str) -> Result<Option<(LastEvent, Bytes)>, Error> {
-        let snapshots = snapshot_stream(self.stream);
-        if snapshots.len() > STREAM_ID_MAX_BYTES {
-            return Ok(None);
-        }
-        let words = words!["ESCAN", &snapshots, "+", "-", self.scope.key_arguments(), "COUNT", "1"];
-        let mut page = match self.scope.request(words, &snapshots).await {
-            Err(error @ Error::Denied { .. }) => {
-                tracing::debug!(%error, "loading without a snapshot");
-                return Ok(None);
-            }
-            reply => TaggedBatch::read(&reply?)?,
-        };
-        let newest = page.events.pop();
-        self.snapshots = Some(expected_version(
-            newest.as_ref().map(|it| it.stream_version).or(page.trimmed.checked_sub(1)),
-        ));
-        Ok(newest
-            .and_then(|it| read_snapshot(it.event, schema))
-            .filter(|(last, _)| last.stream_version < POSITION_MAX))
+    fn version(&self) -> Option<u64> {
+        self.last.map(|it| it.stream_version)
     }
 
     /// Continues after the last event of a snapshot. Returns false if the snapshot does not belong to the stream.
-    async fn skip_through(&mut self, last: LastEvent) -> Result<bool, Error> {
+    async fn skip_through(&mut self, snapshot: &Snapshot) -> Result<bool, Error> {
+        let last = snapshot.last;
         let page = self.scan(last.stream_version, 1).await?;
         let (has_more, is_trimmed) = (page.has_more, page.trimmed > 0);
         let mut page = events_with_ids(page)?.into_iter();
         let belongs = is_trimmed
-            || page.next().is_some_and(|(found, event)| found == last && !event.is_erased);
+            || page.next().is_some_and(|(found, event)| {
+                found == last && (!event.is_erased || snapshot.may_end_erased)
+            });
         if belongs {
             (self.page, self.has_more, self.last) = (page, has_more, Some(last));
         }
@@ -194,11 +203,6 @@ impl<'a> Replay<'a> {
             (self.has_more, self.page) = (page.has_more, events_with_ids(page)?.into_iter());
         }
         let Some((last, event)) = self.page.next() else { return Ok(None) };
-        if event.is_erased {
-            return Err(
-                self.removed_error(&format!("an erased event at version {}", last.stream_version))
-            );
-        }
         (self.last, self.applied) = (Some(last), self.applied + 1);
         Ok(Some(event))
     }
@@ -209,41 +213,39 @@ impl<'a> Replay<'a> {
         words.arg(("COUNT", PAGE_EVENTS, "FIELDS", fields.len(), fields));
         let page = RowBatch::read(&self.scope.request(words, self.stream).await?, FIELDS)?;
         if page.trimmed > trimmed_max {
-            return Err(self.removed_error("trimmed events that no usable snapshot covers"));
+            return Err(self.removed_error("trimmed events that no usable snapshot covers: match"));
         }
         Ok(page)
     }
 
-    fn removed_error(&self, what: &str) -> Error {
+    /// Returns the current type of an erased event.
+    fn erased_type<'b>(&'b self, stored: &'b str) -> &'b str {
+        let session = &self.scope.session;
+        let event_type = session.types.upgraded(stored);
+        if session.types.has_alias(event_type)
+            && session.warnings.is_first(Warning::ErasedAlias, event_type)
+        {
+            tracing::warn!(
+                event_type,
+                "an erased event keeps its stored type, which can be an alias: replace #[serde(alias)] with Upgrades::rename"
+            );
+        }
+        event_type
+    }
+
+    fn erased_error(&self, version: u64) -> Error {
+        self.removed_error(&format!(
+            "an erased event at version {version}: give the model an `erased` function, or match"
+        ))
+    }
+
+    fn removed_error(&self, problem: &str) -> Error {
         Error::Removed {
             message: format!(
-                "stream {:?} has {what}: match Removed and treat the entity as deleted, or use read to get the remaining events",
+                "stream {:?} has {problem} Removed and treat the entity as deleted, or use read to get the remaining events",
                 self.stream
             ),
             stream: self.stream.to_owned(),
-        }
-    }
-
-    async fn save_snapshot(&self, schema: &str, payload: Result<Vec<u8>, BoxError>) {
-        let (Some(last), Some(expected)) = (self.last, self.snapshots) else { return };
-        let saved = async {
-            let event = EncodedEvent {
-                stream: snapshot_stream(self.stream),
-                event_type: EVENT_NAME.to_owned(),
-                payload: payload.map_err(|error| Error::invalid(error.to_string()))?,
-                metadata: snapshot_metadata(last, schema).into(),
-                tags: Vec::new(),
-            };
-            let check = stream_check(&event.stream, expected);
-            write(self.scope, &system::random_name(), check, &[event], Some(Duration::ZERO)).await
-        };
-        match saved.await {
-            Ok(_) => {}
-            // Another load was faster, or the user may only read.
-            Err(error @ (Error::Conflict { .. } | Error::Denied { .. })) => {
-                tracing::debug!(stream = self.stream, %error, "failed to save a snapshot")
-            }
-            Err(error) => tracing::warn!(stream = self.stream, %error, "failed to save a snapshot"),
         }
     }
 }

@@ -8,9 +8,9 @@ use uuid::Uuid;
 
 use super::error::Error;
 use super::event::{Metadata, RawEvent};
-use super::limits::{ATTEMPTS_PER_TIMEOUT, IDLE_CONNECTIONS_MAX, SERVER_VERSION_MIN};
-use crate::client::{ClientOptions, SierraClient};
-use crate::connection::ConnectionPolicy;
+use super::pool::Pool;
+use super::transport::Endpoint;
+use crate::client::node_info;
 use crate::limits::RETRY_FOR;
 
 const DEFAULT_PORT: u16 = 9090;
@@ -66,7 +66,7 @@ impl Options {
         Self { database_id: database_id.into(), ..self }
     }
 
-    /// Sets how long each request is retried, 30 seconds by default. Each wait for a connection or reply may take a
+    /// Sets how long each request is retried, 30 seconds by default. A connection or reply may be silent for a
     /// third of it, so the last attempt can end after the timeout.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
@@ -80,8 +80,8 @@ impl Options {
         Self { route: Some(route), ..self }
     }
 
-    /// Trusts the CAs in this PEM data instead of the system's, like [`ClientOptions::trust`]. `host:port` then uses TLS,
-    /// and `redis://` is refused.
+    /// Trusts the CAs in this PEM data instead of the system's, like [`ClientOptions::trust`](crate::ClientOptions::trust).
+    /// `host:port` then uses TLS, and `redis://` is refused.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn trust(mut self, authorities: impl Into<Vec<u8>>) -> Self {
@@ -98,32 +98,34 @@ impl Options {
         self
     }
 
-    pub(super) fn build_client(&self) -> Result<SierraClient, Error> {
+    pub(super) fn build_pool(&self) -> Result<Pool, Error> {
         if self.timeout.is_zero() {
             return Err(Error::invalid("the timeout must be more than zero"));
         }
-        let Some((first, others)) = self.addresses.split_first() else {
+        if self.addresses.is_empty() {
             return Err(Error::invalid(
                 "there is no address: pass at least one, such as 127.0.0.1:9090",
             ));
-        };
-        let mut options = ClientOptions::new(&self.url(first)?).database_id(self.database_id);
-        for address in others {
-            options = options.node(&self.url(address)?);
         }
+        let mut endpoints = Vec::new();
         #[cfg(feature = "tls")]
-        options.tls.clone_from(&self.tls);
-        let policy = ConnectionPolicy {
-            connect_timeout: self.timeout / ATTEMPTS_PER_TIMEOUT,
-            reply_timeout: self.timeout / ATTEMPTS_PER_TIMEOUT,
-            idle_max: IDLE_CONNECTIONS_MAX,
-            replaces_closed: true,
-            version_min: Some(SERVER_VERSION_MIN),
-        };
-        options.build(policy).map_err(|error| {
-            let cause = std::error::Error::source(&error).unwrap_or(&error);
-            Error::invalid(format!("an address or certificate is invalid: {cause}"))
-        })
+        let mut connector = None;
+        for address in &self.addresses {
+            let info = node_info(&self.url(address)?).map_err(|_| Error::invalid(BAD_ADDRESS))?;
+            #[cfg(feature = "tls")]
+            let is_tls = matches!(info.addr(), redis::ConnectionAddr::TcpTls { .. });
+            #[cfg(feature = "tls")]
+            if is_tls && connector.is_none() {
+                let invalid = |error| Error::invalid(format!("a certificate is invalid: {error}"));
+                connector = Some(self.tls.connector().map_err(invalid)?);
+            }
+            endpoints.push(Endpoint {
+                info,
+                #[cfg(feature = "tls")]
+                tls: connector.clone().filter(|_| is_tls),
+            });
+        }
+        Ok(Pool::new(endpoints, self.database_id))
     }
 
     fn url(&self, address: &str) -> Result<String, Error> {
@@ -209,7 +211,7 @@ mod tests {
             "rediss://:hunter2@db/#insecure",
         ] {
             let options = Options::new([address]).login("ada", "hunter2");
-            let text = format!("{options:?} {:?}", options.build_client().unwrap_err());
+            let text = format!("{options:?} {:?}", options.build_pool().unwrap_err());
             assert!(text.contains("Invalid") && !text.contains("hunter2"), "{text}");
         }
     }

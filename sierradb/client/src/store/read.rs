@@ -13,7 +13,7 @@ use super::error::Error;
 use super::event::{self, Event, RawEvent};
 use super::filter;
 use super::limits::{PAGE_EVENTS, POLL_INTERVAL, READ_BLOCK_TIME};
-use super::session::{BoxFuture, KeyedSession, SendOptions, words};
+use super::session::{BoxFuture, KeyedSession, SendOptions, Session, words};
 use crate::group::milliseconds;
 use crate::system;
 
@@ -37,7 +37,7 @@ impl<E> Reader<E> {
     }
 
     pub(super) fn for_all(store: &Store<E>, options: ReadAllOptions) -> Self {
-        Self::new(store, Source::All(options.filter), options.progress)
+        Self::new(store, Source::All(store.widen(&options.filter)), options.progress)
     }
 
     fn new(store: &Store<E>, source: Source, progress: ReadCursor) -> Self {
@@ -80,7 +80,7 @@ impl<E> Reader<E> {
                 }
                 page => page?,
             };
-            self.events = event::decode(&*self.store.codec, events)?.into();
+            self.events = event::decode(&self.store, events)?.into();
             self.pager.progress = progress;
         }
         Ok(())
@@ -209,8 +209,8 @@ impl ReadCursor {
         scope: &KeyedSession,
         stream: &str,
     ) -> Result<Vec<RawEvent>, Error> {
-        if self.is_at_end {
-            self.wait_for_stream(scope, stream).await?;
+        if self.is_at_end && !self.wait_for_stream(scope, stream).await? {
+            return Ok(Vec::new());
         }
         let range = match (self.is_backward, self.cursor.as_deref()) {
             (true, start) => vec!["-", start.unwrap_or("+"), "REV"],
@@ -236,7 +236,8 @@ impl ReadCursor {
         Ok(page.events.into_iter().map(RawEvent::new).collect())
     }
 
-    async fn wait_for_stream(&mut self, scope: &KeyedSession, stream: &str) -> Result<(), Error> {
+    /// Returns false if the stream certainly has no new event.
+    async fn wait_for_stream(&mut self, scope: &KeyedSession, stream: &str) -> Result<bool, Error> {
         let mut can_block = !EREAD_KEYWORDS.iter().any(|it| it.eq_ignore_ascii_case(stream));
         if scope.key.is_some() && self.partition_key.is_none() {
             match scope.request(words!["ESINFO", stream, scope.key_arguments()], stream).await? {
@@ -246,15 +247,16 @@ impl ReadCursor {
         }
         if !can_block {
             system::sleep(POLL_INTERVAL).await;
-            return Ok(());
+            return Ok(true);
         }
         let key = self.partition_key.map(|it| ("PARTITION_KEY", it.to_string()));
         let mut words =
             words!["EREAD", "STREAMS", stream, key, "FROM", self.cursor.as_deref().unwrap_or("0")];
         words.arg(("COUNT", "1", "BLOCK", milliseconds(READ_BLOCK_TIME)));
         let how =
-            SendOptions { target: scope.target(stream), ..SendOptions::blocking(READ_BLOCK_TIME) };
-        scope.session.send(words, how).await.map(drop)
+            SendOptions { target: scope.target(stream), ..SendOptions::following(READ_BLOCK_TIME) };
+        let reply = scope.session.send(words, how).await?;
+        Ok(!Fields::of(&reply)?.get("events")?.items()?.is_empty())
     }
 
     async fn read_all(
@@ -270,18 +272,36 @@ impl ReadCursor {
         // The first request never blocks, because its retry would give `LATEST` another meaning.
         if self.is_at_end {
             words.arg(("BLOCK", milliseconds(READ_BLOCK_TIME)));
-            how = SendOptions::blocking(READ_BLOCK_TIME);
+            how = SendOptions::following(READ_BLOCK_TIME);
         }
-        let reply = scope.session.send(words, how).await?;
-        let (page, mut events) = (Fields::of(&reply)?, Vec::new());
+        let page = OrderedPage::read(&scope.session, &scope.session.send(words, how).await?)?;
+        (self.cursor, self.is_at_end) = (Some(page.cursor), !page.has_more);
+        Ok(page.events)
+    }
+}
+
+/// A reply to `EALL … ORDERED WITHPOSITION`, without its snapshots.
+pub(super) struct OrderedPage {
+    pub(super) events: Vec<RawEvent>,
+    pub(super) cursor: String,
+    pub(super) has_more: bool,
+    pub(super) has_trimmed: bool,
+}
+
+impl OrderedPage {
+    pub(super) fn read(session: &Session, reply: &Value) -> Result<Self, Error> {
+        let (page, mut events) = (Fields::of(reply)?, Vec::new());
         for map in page.get("events")?.items()? {
             if let Some(event) = RawEvent::from_non_snapshot(TaggedEvent::read(map)?) {
                 events.push(Event { position: read_positioned(map)?, ..event });
             }
         }
-        scope.session.observe_position(events.iter().filter_map(|it| it.position).max());
-        self.cursor = Some(page.get("cursor")?.text()?.to_owned());
-        self.is_at_end = !page.get("has_more")?.boolean()?;
-        Ok(events)
+        session.observe_position(events.iter().filter_map(|it| it.position).max());
+        Ok(Self {
+            events,
+            cursor: page.get("cursor")?.text()?.to_owned(),
+            has_more: page.get("has_more")?.boolean()?,
+            has_trimmed: page.get("trimmed").is_ok(),
+        })
     }
 }

@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use sierradb_protocol::reply::Fields;
 use sierradb_protocol::{KeyRule, PartitionId, Value};
-use tokio::task::AbortHandle;
 
-use super::error::Error;
+use super::error::{BoxError, Error};
 use super::limits::{
     LAYOUT_CHECK_INTERVAL, LAYOUT_INTERVAL, LAYOUT_OVERDUE, LAYOUT_WAIT, LAYOUT_WAIT_STEP,
 };
+use super::pool::Pool;
 use super::session::{lock, words};
-use crate::client::SierraClient;
-use crate::error::ClientError;
-use crate::system::{self, Stopwatch};
+use crate::system::{self, Stopwatch, Task, with_timeout};
 
 #[derive(Clone, Copy, Default)]
 pub(super) enum Target<'a> {
@@ -64,23 +62,21 @@ impl Layout {
 }
 
 pub(super) struct Router {
-    client: SierraClient,
+    pool: Arc<Pool>,
     layout: Layout,
     reply_timeout: Duration,
     table: Arc<Mutex<LeaderTable>>,
 }
 
 impl Router {
-    pub(super) fn new(client: SierraClient, layout: Layout, reply_timeout: Duration) -> Self {
-        let nodes = (0..client.node_count()).map(|_| Node::default()).collect();
+    pub(super) fn new(pool: Arc<Pool>, layout: Layout, reply_timeout: Duration) -> Self {
+        let nodes = (0..pool.node_count()).map(|_| Node::default()).collect();
         let table = Arc::new(Mutex::new(LeaderTable { nodes, ..LeaderTable::default() }));
-        Self { client, layout, reply_timeout, table }
+        Self { pool, layout, reply_timeout, table }
     }
 
     pub(super) fn close(&self) {
-        for poll in lock(&self.table).nodes.drain(..).filter_map(|it| it.poll) {
-            poll.abort();
-        }
+        lock(&self.table).nodes.clear();
     }
 
     /// Returns the node for a first attempt, unless the leader is unknown or has recently failed.
@@ -107,28 +103,26 @@ impl Router {
         let mut table = lock(&self.table);
         self.refresh(&mut table);
         for _ in &table.nodes {
-            let current = self.client.current_node();
+            let current = self.pool.current_node();
             if table.nodes.get(current).is_some_and(|it| it.is_down) {
-                self.client.fail_over(current);
+                self.pool.fail_over(current);
             }
         }
-        self.client.current_node()
+        self.pool.current_node()
     }
 
-    pub(super) fn fail_over(&self, failed: usize, leader: Option<usize>) {
+    /// Records a failed attempt, with its node if it was routed.
+    pub(super) fn record_failure(&self, leader: Option<usize>) {
         let mut table = lock(&self.table);
         table.had_error = true;
         if let Some(node) = leader.and_then(|it| table.nodes.get_mut(it)) {
             node.failed = Some(Stopwatch::start());
         }
-        self.client.fail_over(failed);
     }
 
-    /// Gives up a node that fails the handshake. Returns whether another can take over.
-    pub(super) fn skip_node(&self, node: usize) -> bool {
-        let mut table = lock(&self.table);
-        table.record(node, None);
-        table.nodes.iter().any(|it| !it.is_down)
+    /// Gives up a node that fails the handshake, until it answers a poll.
+    pub(super) fn skip_node(&self, node: usize) {
+        lock(&self.table).record(node, None);
     }
 
     /// Starts the polls that are due.
@@ -155,16 +149,15 @@ impl Router {
         (table.checked, table.had_error) = (now, false);
     }
 
-    fn poll(&self, node: usize) -> AbortHandle {
+    fn poll(&self, node: usize) -> Task<()> {
         let table = Arc::clone(&self.table);
-        let leads = fetch_led_buckets(self.client.clone(), node, self.reply_timeout);
-        let task = system::runtime().spawn(async move {
+        let leads = fetch_led_buckets(Arc::clone(&self.pool), node, self.reply_timeout);
+        system::spawn(async move {
             let leads = leads.await.inspect_err(|error| {
                 tracing::debug!(node, %error, "failed to ask a node for its buckets");
             });
             lock(&table).record(node, leads.ok());
-        });
-        task.abort_handle()
+        })
     }
 }
 
@@ -211,7 +204,7 @@ impl LeaderTable {
 struct Node {
     last_poll: Option<Stopwatch>,
     failed: Option<Stopwatch>,
-    poll: Option<AbortHandle>,
+    poll: Option<Task<()>>,
     is_down: bool,
 }
 
@@ -223,18 +216,18 @@ impl Node {
 
 /// Returns the buckets that a node leads. On the shared connection, a slow write would delay the reply.
 async fn fetch_led_buckets(
-    client: SierraClient,
+    pool: Arc<Pool>,
     node: usize,
     timeout: Duration,
-) -> Result<BTreeSet<u16>, ClientError> {
-    let mut connection = client.dedicated_connection(Some(node)).await?;
-    let hello = connection.send(&words!["HELLO", "3", "LAYOUT"], timeout).await;
+) -> Result<BTreeSet<u16>, BoxError> {
+    let link = pool.dedicated(node, timeout).await.map_err(|it| it.error)?;
+    let hello = with_timeout(timeout, link.send(&words!["HELLO", "3", "LAYOUT"])).await;
     match hello {
-        Ok(_) => client.return_connection(connection).await,
+        Ok(Ok(_)) => pool.release(link),
         // A firewall may have dropped them too.
-        Err(_) => client.close_idle().await,
+        _ => pool.close_idle(|it| it.node == node),
     }
-    let hello = hello?;
+    let hello = hello??;
     let leads = Fields::of(&hello)?.get("leads")?.items()?;
     Ok(leads.iter().map(Value::number).collect::<Result<_, _>>()?)
 }

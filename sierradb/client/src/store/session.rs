@@ -1,12 +1,10 @@
-//! Sends the requests of a store over the connections of a [`SierraClient`], and retries them.
+//! Sends the requests of a store over the connections of its [`Pool`], and retries them.
 //!
 //! Requests are built as words, because most command types hold a key as a UUID, which depends on the server's key rule.
 
 use std::fmt;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
 use redis::Cmd;
@@ -17,12 +15,17 @@ use uuid::Uuid;
 
 use super::error::Error;
 use super::event::Metadata;
-use super::limits::{ATTEMPTS_PER_TIMEOUT, DEDICATED_CONNECTIONS_MAX, RETRY_PAUSE_MIN};
+use super::event_types::EventTypes;
+use super::failover::{Cause, Failover, Failure, Retry};
+use super::limits::{
+    ATTEMPTS_PER_TIMEOUT, DEDICATED_CONNECTIONS_MAX, RETRY_PAUSE_MIN, WAIT_GRACE, WAIT_ONCE_TIME,
+};
 use super::options::{Hooks, Options};
+use super::pool::{Link, Pool};
+use super::probe::{Patience, Prober};
 use super::router::{Layout, Router, Target};
+use super::warnings::Warnings;
 use super::worker::Workers;
-use crate::client::SierraClient;
-use crate::error::ClientError;
 use crate::system::{Backoff, with_timeout};
 
 /// The commands that would change a connection for later requests.
@@ -57,17 +60,22 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The state that a store shares with its clones, readers, groups and workers.
 pub(super) struct Session {
-    client: SierraClient,
+    pool: Arc<Pool>,
+    prober: Prober,
     pub(super) timeout: Duration,
     pub(super) database_id: Uuid,
     pub(super) hooks: Hooks,
     pub(super) workers: Workers,
+    pub(super) types: EventTypes,
+    pub(super) warnings: Warnings,
     /// The highest position seen, which later writes follow.
     position: Mutex<Option<Position>>,
     pub(super) is_single: bool,
     /// It is `None` while routing is off.
     router: Option<Router>,
     dedicated: Semaphore,
+    /// Followers hold their connections all the time, so other requests would queue behind them.
+    followers: Semaphore,
     closed: Signal,
 }
 
@@ -90,6 +98,8 @@ pub(super) enum ConnectionKind<'a> {
     Shared,
     Dedicated,
     /// A dedicated connection for a read that ends when the store is closed.
+    Following,
+    /// The same for a request of `wait`. If the server is silent at the timeout, it fails with [`Error::WaitTimeout`].
     Waiting,
     /// A dedicated connection outside the limit, so that busy handlers cannot cost a worker its lease. The signal ends
     /// the retries.
@@ -97,15 +107,24 @@ pub(super) enum ConnectionKind<'a> {
 }
 
 impl SendOptions<'_> {
-    pub(super) fn blocking(block: Duration) -> Self {
-        Self { channel: ConnectionKind::Waiting, block, ..Self::default() }
+    pub(super) fn following(block: Duration) -> Self {
+        Self { channel: ConnectionKind::Following, block, ..Self::default() }
+    }
+
+    pub(super) fn waiting(left: Duration) -> Self {
+        Self { channel: ConnectionKind::Waiting, timeout: Some(left), ..Self::default() }
     }
 }
 
 impl Session {
-    pub(super) async fn open(options: Options) -> Result<Arc<Self>, Error> {
+    pub(super) async fn open(options: Options, types: EventTypes) -> Result<Arc<Self>, Error> {
+        let pool = Arc::new(options.build_pool()?);
         let mut session = Self {
-            client: options.build_client()?,
+            prober: Prober::new(Arc::clone(&pool)),
+            pool,
+            types,
+            warnings: Warnings::default(),
+            followers: Semaphore::new(DEDICATED_CONNECTIONS_MAX),
             timeout: options.timeout,
             database_id: Uuid::nil(),
             hooks: options.hooks,
@@ -120,24 +139,39 @@ impl Session {
         session.database_id = Fields::of(&hello)?.get("database_id")?.uuid()?;
         let layout = Layout::read(&hello)?;
         session.is_single = layout.key_rule == KeyRule::Single;
-        if session.client.node_count() > 1 && options.route.unwrap_or(session.is_single) {
-            // Each node gets its own shared connection from now on.
-            session.client.disconnect().await;
-            let timeout = session.timeout / ATTEMPTS_PER_TIMEOUT;
-            session.router = Some(Router::new(session.client.clone(), layout, timeout));
+        if session.pool.node_count() > 1 && options.route.unwrap_or(session.is_single) {
+            let pool = Arc::clone(&session.pool);
+            session.router = Some(Router::new(pool, layout, session.silence_limit()));
         }
         Ok(Arc::new(session))
     }
 
     /// Stops the workers first, because their handlers may still need the store.
-    pub(super) async fn close(&self) -> Result<(), Error> {
-        let stopped = self.workers.stop().await;
+    pub(super) async fn close(&self, timeout: Duration) -> Result<(), Error> {
+        let stopped = self.workers.stop(timeout).await;
         self.closed.set();
         if let Some(router) = &self.router {
             router.close();
         }
-        self.client.disconnect().await;
+        self.prober.close();
+        self.pool.close();
         stopped
+    }
+
+    /// Runs a `wait`, and drops it shortly after its timeout if the server or the application is silent.
+    pub(super) async fn limit_wait(
+        &self,
+        timeout: Duration,
+        wait: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let limit =
+            if timeout.is_zero() { WAIT_ONCE_TIME } else { timeout.saturating_add(WAIT_GRACE) };
+        let node = self.pool.current_node();
+        with_timeout(limit, wait).await.unwrap_or_else(|_| {
+            // Short waits end before any probe does, so nothing else would take them off a frozen node.
+            self.pool.fail_over(node);
+            Err(Error::silent_wait())
+        })
     }
 
     pub(super) fn check_open(&self) -> Result<(), Error> {
@@ -197,14 +231,13 @@ impl Session {
             let mut may_be_stored = false;
             let retried = self.send_with_retries(&words, how, &mut may_be_stored);
             let reply = match how.channel {
-                ConnectionKind::Waiting => self.closed.run_until_set(retried).await.flatten(),
+                ConnectionKind::Following | ConnectionKind::Waiting => {
+                    self.closed.run_until_set(retried).await.flatten()
+                }
                 ConnectionKind::Shared | ConnectionKind::Dedicated | ConnectionKind::Worker(_) => {
                     retried.await
                 }
             };
-            if self.closed.is_set() {
-                self.client.disconnect().await;
-            }
             reply.map_err(|error| match how.write_id {
                 Some(id) if may_be_stored && !error.proves_not_stored() => error.into_unknown(id),
                 _ => error,
@@ -220,110 +253,144 @@ impl Session {
     ) -> Result<Value, Error> {
         let timeout = how.timeout.unwrap_or(self.timeout);
         let mut attempts = Backoff::starting_now(timeout, RETRY_PAUSE_MIN);
-        let (stop, _permit) = match how.channel {
+        let (stop, permits) = match how.channel {
             ConnectionKind::Shared => (&self.closed, None),
             ConnectionKind::Worker(stopping) => (stopping, None),
+            ConnectionKind::Following => (&self.closed, Some(&self.followers)),
             ConnectionKind::Dedicated | ConnectionKind::Waiting => {
-                match with_timeout(timeout, self.dedicated.acquire()).await {
-                    Ok(permit) => (&self.closed, Some(permit)),
-                    Err(_) => {
-                        return Err(Error::unavailable(
-                            "all connections stayed busy: follow or wait in fewer places at once",
-                        ));
-                    }
-                }
+                (&self.closed, Some(&self.dedicated))
             }
+        };
+        let busy = "all connections stayed busy: follow or wait in fewer places at once";
+        let _permit = match permits {
+            Some(permits) => Some(
+                with_timeout(timeout, permits.acquire())
+                    .await
+                    .map_err(|_| Error::unavailable(busy))?,
+            ),
+            None => None,
         };
         let mut leader = match &self.router {
             Some(router) => router.leader(how.target).await,
             None => None,
         };
+        let mut failover = Failover::new(self.pool.node_count(), self.silence_limit());
         loop {
-            let routed =
-                self.router.as_ref().map(|it| (it, leader.unwrap_or_else(|| it.fallback_node())));
-            let node = routed.map(|(_, node)| node);
-            let (error, was_sent) = match self.attempt(words, how, node, attempts.time_left()).await
-            {
-                Ok(Err(error)) if error.is_temporary() => (error, true),
-                Err(error) if error.is_temporary() => (error, false),
-                Err(error) if routed.is_some_and(|(router, node)| router.skip_node(node)) => {
-                    (error, false)
-                }
-                reply => return reply.flatten(),
+            let node = failover.choose(leader.unwrap_or_else(|| self.fallback_node()));
+            let failure = match self.attempt(words, how, node, &failover).await {
+                Ok(reply) => return Ok(reply),
+                Err(Failure { cause: Cause::Final, error }) => return Err(*error),
+                Err(failure) => failure,
             };
-            if let Some((router, node)) = routed {
-                router.fail_over(node, leader.take());
+            self.leave_node(node, leader.take(), failure.cause);
+            if failure.cause.was_sent() {
+                if how.is_once {
+                    return Err(*failure.error);
+                }
+                *may_be_stored |= matches!(*failure.error, Error::OutcomeUnknown { .. });
             }
-            if was_sent && how.is_once {
-                return Err(error);
+            let is_silent = failure.cause.is_silence();
+            let goes_on = match failover.record(node, &failure)? {
+                // An address that refuses at once costs no time, so the others are tried even after the timeout.
+                Retry::AtOnce => !is_silent || !attempts.time_left().is_zero(),
+                Retry::AfterPause => stop.run_until_set(attempts.wait_for_retry()).await?,
+            };
+            if !goes_on {
+                return Err(match how.channel {
+                    ConnectionKind::Waiting if is_silent => Error::silent_wait(),
+                    _ => failover.timeout_error(timeout, &failure),
+                });
             }
-            *may_be_stored |= matches!(error, Error::OutcomeUnknown { .. });
-            if !stop.run_until_set(attempts.wait_for_retry()).await? {
-                let message = format!("the request failed for {timeout:?}: {error}");
-                return Err(Error::Unavailable { message, code: error.code() });
-            }
-            tracing::debug!(%error, "retrying a request");
+            tracing::debug!(error = %failure.error, "retrying a request");
         }
     }
 
-    /// Sends a request once. The outer error means that it was not sent.
+    /// Sends a request once, and then keeps or closes the connections as its outcome requires.
     async fn attempt(
         &self,
         words: &Cmd,
         how: SendOptions<'_>,
-        node: Option<usize>,
-        left: Duration,
-    ) -> Result<Result<Value, Error>, Error> {
-        let client = &self.client;
-        let is_shared = matches!(how.channel, ConnectionKind::Shared);
-        let timeout = self.timeout / ATTEMPTS_PER_TIMEOUT;
+        node: usize,
+        failover: &Failover,
+    ) -> Result<Value, Failure> {
+        let link = self.connect(how.channel, node, failover.connect_limit(node)).await?;
+        let patience = Patience {
+            block: how.block,
+            limit: self.silence_limit(),
+            probe: failover.probe_limit(),
+            is_once: how.is_once,
+        };
+        let reply = self.prober.exchange(&link, words, patience).await;
+        // The server closes the connection after some errors with the code `ERR`.
+        let is_broken =
+            |it: &&Failure| it.cause != Cause::Final || it.error.code() == Some(ErrorCode::Err);
+        if let Some(failure) = reply.as_ref().err().filter(is_broken) {
+            self.pool.discard(&link);
+            match failure.cause {
+                // Only a new connection gets another node from a load balancer.
+                Cause::Busy => self.pool.close_idle(|it| it.node == node),
+                // If a firewall has dropped them too, each would cost a third of the timeout.
+                Cause::Lost | Cause::Silent => self.pool.close_idle(|_| true),
+                Cause::Frozen { .. } => self.pool.discard_peer(&link.peer),
+                _ => {}
+            }
+        } else if !matches!(how.channel, ConnectionKind::Shared) {
+            self.pool.release(link);
+        }
+        reply
+    }
+
+    async fn connect(
+        &self,
+        channel: ConnectionKind<'_>,
+        node: usize,
+        limit: Duration,
+    ) -> Result<Arc<Link>, Failure> {
+        let closed = |error| Failure::new(Cause::Final, error);
+        self.check_open().map_err(closed)?;
+        let is_shared = matches!(channel, ConnectionKind::Shared);
+        // The connection is usually open, and then it needs no timer.
+        if is_shared && let Some(link) = self.pool.find_shared(node) {
+            return Ok(link);
+        }
         let connect = async {
             if is_shared {
-                client.connection(node).await
+                self.pool.shared(node, limit).await
             } else {
-                client.dedicated_connection(node).await
+                self.pool.dedicated(node, limit).await
             }
         };
-        // Requests take turns to open the shared connection, so the timeout of each turn does not bound this wait.
-        // Those for a given node must leave time to try another.
-        let limit = if node.is_some() { timeout } else { left.saturating_add(timeout) };
-        self.check_open()?;
-        // The connection is usually open, and then it needs no timer.
-        let mut connect = std::pin::pin!(connect);
-        let connected = match poll_fn(|context| Poll::Ready(connect.as_mut().poll(context))).await {
-            Poll::Ready(connected) => Ok(connected),
-            Poll::Pending => {
-                Box::pin(self.closed.run_until_set(with_timeout(limit, connect))).await?
+        Box::pin(self.closed.run_until_set(connect)).await.map_err(closed)?
+    }
+
+    fn fallback_node(&self) -> usize {
+        self.router.as_ref().map_or_else(|| self.pool.current_node(), Router::fallback_node)
+    }
+
+    /// Moves later requests away from a node that has failed.
+    fn leave_node(&self, node: usize, leader: Option<usize>, cause: Cause) {
+        if let Cause::Frozen { answering } = cause {
+            self.pool.record_silence(node);
+            self.pool.move_on(node, answering);
+        } else {
+            self.pool.fail_over(node);
+        }
+        if let Some(router) = &self.router {
+            router.record_failure(leader);
+            if !cause.was_sent() && cause != Cause::Down {
+                router.skip_node(node);
             }
-        };
-        let mut connection = connected
-            .map_err(|error| Error::unavailable(format!("failed to connect: {error}")))?
-            .map_err(Error::from_connect_error)?;
-        let reply = connection.send(words, timeout.saturating_add(how.block)).await;
-        match reply {
-            Err(ClientError::Connection(_)) => {
-                connection.retire();
-                // If a firewall has dropped them too, each would cost a third of the timeout.
-                client.close_idle().await;
-            }
-            // The server closes the connection after some errors with this code.
-            Err(ClientError::Refused { code: ErrorCode::Err, .. }) => connection.retire(),
-            _ => {}
         }
-        let reply = reply.map_err(Error::from_request_error);
-        if reply.as_ref().is_err_and(Error::is_temporary) {
-            client.fail_over(connection.node);
-        }
-        if !is_shared && !connection.is_retired() {
-            client.return_connection(connection).await;
-        }
-        Ok(reply)
+    }
+
+    fn silence_limit(&self) -> Duration {
+        self.timeout / ATTEMPTS_PER_TIMEOUT
     }
 }
 
 impl fmt::Debug for Session {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.client.fmt(formatter)
+        self.pool.fmt(formatter)
     }
 }
 
@@ -366,7 +433,7 @@ impl Signal {
     }
 
     /// Runs `work`, but drops it and fails with [`Error::Closed`] once the flag is set.
-    async fn run_until_set<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub(super) async fn run_until_set<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {
             biased; // no work begins after the flag is set
             () = self.0.wait() => Err(Error::closed()),

@@ -2,13 +2,16 @@
 //!
 //! `decide` owns its [`Transaction`], because a closure whose future borrows an argument cannot be required to be `Send`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use sierradb_protocol::limits::CONDITIONS_MAX;
 use sierradb_protocol::reply::{FoundEvents, ReplyError, read_position};
-use sierradb_protocol::{ErrorCode, Filter};
+use sierradb_protocol::{ErrorCode, Filter, Selector};
+use uuid::Uuid;
 
 use super::Store;
 use super::error::Error;
@@ -17,8 +20,12 @@ use super::filter::{self, Arguments};
 use super::limits::{CONFLICT_RETRIES_MAX, PAGE_EVENTS};
 use super::model::Model;
 use super::session::{BoxFuture, KeyedSession, lock, words};
+use super::warnings::Warning;
 use super::write::{Receipt, expected_version, find_receipt, stream_check, write, write_id};
 use crate::system::Backoff;
+
+/// All client packages derive the ids of [`Transaction::uuid`] from it.
+const UUID_NAMESPACE: Uuid = Uuid::from_u128(0x6f1d_0c52_8a3e_4b7d_9c21_5e0a_7d4b_93f8);
 
 /// One run of the `decide` of [`Store::transact`]. Its calls fail with [`Error::Invalid`] once `decide` has returned.
 ///
@@ -26,6 +33,8 @@ use crate::system::Backoff;
 #[derive(Debug)]
 pub struct Transaction<E> {
     store: Store<E>,
+    id: String,
+    uuid_count: AtomicU64,
     metadata: Metadata,
     decision: Arc<Mutex<Option<Decision>>>,
 }
@@ -43,7 +52,7 @@ impl<E> Transaction<E> {
             model.load(&self.store, stream).await.inspect_err(|error| self.record_outage(error))?;
         for event in self.record(|it| it.record_load(stream, version))? {
             state = model
-                .apply(&*self.store.codec, state, &event.event_type, &event.payload)
+                .apply(&self.store, state, stream, &event.event_type, &event.payload)
                 .map_err(|error| {
                     Error::invalid(format!("the codec cannot decode its own event: {error}"))
                 })?;
@@ -58,27 +67,50 @@ impl<E> Transaction<E> {
     ///
     /// Fails unless the store is [keyed](Store::keyed) or the key rule is `single`.
     pub async fn query(&self, filter: impl Into<Filter>) -> Result<Vec<Event<E>>, Error> {
-        let filter = filter.into();
+        let filter = self.store.widen(&filter.into());
         let (conditions, arguments) =
             (filter::to_conditions(&filter)?, filter::into_arguments(&filter)?);
+        if let Some(event_type) = self.record(|it| it.own_match(&filter.alternatives))?
+            && self.store.scope.session.warnings.is_first(Warning::QueryOfOwnEvent, &event_type)
+        {
+            tracing::warn!(
+                event_type,
+                "a query leaves out a matching event that its transaction has appended: query before append, and keep track of the new events"
+            );
+        }
         let (events, end) = search(&self.store.scope, &arguments, 0)
             .await
             .inspect_err(|error| self.record_outage(error))?;
         self.record(|it| it.record_query(conditions, end))?;
-        event::decode(&*self.store.codec, events)
+        event::decode(&self.store, events)
     }
 
     /// Makes the write require that no event of the key matches. Like [`query`](Self::query), it needs one key.
+    ///
+    /// Call it before the `append` that it protects. Events that this transaction has appended earlier count too, and
+    /// fail it once `decide` has returned. If no append follows the last `require_none`, they only cause a warning,
+    /// unless the same filter was required before.
     ///
     /// # Errors
     ///
     /// Fails if the filter matches everything, or has more than selectors.
     pub fn require_none(&self, filter: impl Into<Filter>) -> Result<(), Error> {
-        let conditions = filter::to_conditions(&filter.into())?;
+        let filter = self.store.widen(&filter.into());
+        let conditions = filter::to_conditions(&filter)?;
         if conditions.iter().any(Vec::is_empty) {
             return Err(Error::invalid("require_none needs a filter, such as a tag"));
         }
-        self.record(|it| it.forbidden.extend(conditions))
+        self.record(|it| it.record_forbidden(&filter.alternatives, conditions))
+    }
+
+    /// Returns an id that follows from the key, the write id, and the number of earlier calls in this run of `decide`.
+    ///
+    /// Use it instead of a random id in the name of a new stream. A repeated request then names the same stream, and so
+    /// finds its first write under any key rule.
+    pub fn uuid(&self) -> Uuid {
+        let key = self.store.scope.key.as_deref().unwrap_or_default();
+        let number = self.uuid_count.fetch_add(1, Ordering::Relaxed);
+        Uuid::new_v5(&UUID_NAMESPACE, format!("{key}\0{}\0{number}", self.id).as_bytes())
     }
 
     /// Adds events to the write. Each is an `E` or a [`NewEvent`].
@@ -92,7 +124,7 @@ impl<E> Transaction<E> {
         events: impl IntoIterator<Item: Into<NewEvent<E>>>,
     ) -> Result<(), Error> {
         self.record(|it| it.record_stream(stream))?;
-        let events = event::encode(&*self.store.codec, stream, events, &self.metadata)?;
+        let events = event::encode(&self.store, stream, events, &self.metadata, |_, _| {})?;
         self.record(|it| it.events.extend(events))
     }
 
@@ -119,6 +151,14 @@ struct Decision {
     /// The sequence at which the read of each selector ended.
     queries: BTreeMap<Arguments, u64>,
     forbidden: Vec<Arguments>,
+    /// The same selectors, in a form in which the order of their values does not matter.
+    required: BTreeSet<[BTreeSet<Bytes>; 3]>,
+    /// The type of the first event that a later `require_none` has matched.
+    own_forbidden: Option<String>,
+    /// Whether such a selector had been required before.
+    is_required_again: bool,
+    /// The number of events at the last `require_none`.
+    checked_count: usize,
     events: Vec<EncodedEvent>,
     first_stream: Option<String>,
     read_count: usize,
@@ -145,6 +185,44 @@ impl Decision {
             let known = self.queries.entry(selector).or_insert(end);
             *known = end.min(*known);
         }
+    }
+
+    /// Returns the type of the first appended event that matches. Without selectors, any does.
+    fn own_match(&self, selectors: &[Selector]) -> Option<String> {
+        let matches = |event: &&EncodedEvent| {
+            selectors.is_empty() || selectors.iter().any(|it| event.matches(it))
+        };
+        self.events.iter().find(matches).map(|it| it.event_type.clone())
+    }
+
+    fn record_forbidden(&mut self, selectors: &[Selector], conditions: Vec<Arguments>) {
+        let as_sets = |it: &Selector| {
+            [&it.names, &it.prefixes, &it.tags].map(|values| values.iter().cloned().collect())
+        };
+        for selector in selectors {
+            if let Some(event_type) = self.own_match(std::slice::from_ref(selector)) {
+                self.own_forbidden.get_or_insert(event_type);
+                self.is_required_again |= self.required.contains(&as_sets(selector));
+            }
+        }
+        self.required.extend(selectors.iter().map(as_sets));
+        self.checked_count = self.events.len();
+        self.forbidden.extend(conditions);
+    }
+
+    /// Returns true if the decision has forbidden one of its own events.
+    ///
+    /// In 0.7.0, a decision could append a claim and then require that none exists. That order only causes a warning.
+    fn forbids_own_event(&self, scope: &KeyedSession) -> bool {
+        let Some(event_type) = &self.own_forbidden else { return false };
+        let forbids = self.is_required_again || self.events.len() > self.checked_count;
+        if !forbids && scope.session.warnings.is_first(Warning::LateRequireNone, event_type) {
+            tracing::warn!(
+                event_type,
+                "require_none ignores a matching event that its transaction has appended: call require_none before append"
+            );
+        }
+        forbids
     }
 
     fn checks(&self) -> Result<Arguments, Error> {
@@ -230,6 +308,8 @@ impl<'a> TransactCall<'a> {
         self.decision = Arc::new(Mutex::new(Some(Decision::default())));
         Transaction {
             store: store.clone(),
+            id: self.id.clone(),
+            uuid_count: AtomicU64::new(0),
             metadata: self.metadata.clone(),
             decision: Arc::clone(&self.decision),
         }
@@ -239,7 +319,8 @@ impl<'a> TransactCall<'a> {
         let mut decision = lock(&self.decision).take().expect("each finish follows a begin");
         self.stream = decision.first_stream.take().or(self.stream.take());
         Box::pin(async move {
-            if has_succeeded && !decision.events.is_empty() {
+            let is_forbidden = has_succeeded && decision.forbids_own_event(self.scope);
+            if has_succeeded && !is_forbidden && !decision.events.is_empty() {
                 return self.commit(&decision).await;
             }
             if has_succeeded || !decision.had_outage {
@@ -252,6 +333,9 @@ impl<'a> TransactCall<'a> {
                 {
                     return self.run_again(conflict).await;
                 }
+            }
+            if is_forbidden {
+                return Err(Error::already_exists(None));
             }
             Ok(Outcome::NothingStored(Receipt { id: self.id.clone(), ..Receipt::default() }))
         })

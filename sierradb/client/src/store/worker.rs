@@ -1,36 +1,20 @@
 //! Starts and stops the consumers of a worker, and reports the error that stopped them.
 
-use std::any::type_name;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tracing::Span;
 
-use super::consumer::{self, WorkerContext};
-use super::error::{BoxError, Error};
-use super::event::RawEvent;
+use super::error::Error;
+use super::handler::{WorkerContext, current_worker};
+use super::health::Health;
 use super::limits::{CONCURRENCY_MAX, HANDLER_TIMEOUT};
 use super::session::{BoxFuture, Session, Signal, lock};
-use crate::system;
+use crate::system::{self, Stopwatch, with_timeout};
 
-tokio::task_local! {
-    /// The worker whose handler is running, which must not wait for itself.
-    static CURRENT_WORKER: Worker;
-}
-
-type HandlerFuture = BoxFuture<'static, Result<(), HandlerError>>;
-/// Decodes events, and passes them to the application's handler.
-pub(super) type Handler = Box<dyn Fn(Vec<RawEvent>) -> Result<HandlerFuture, Error> + Send + Sync>;
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum HandlerInput {
-    Event,
-    Batch,
-}
-
-/// The running consumers of a [`Group`](super::Group). Dropping this handle does not stop them.
+/// The running consumers of a [`Group`](super::Group), or a running [`Projection`](super::Projection). Dropping this
+/// handle does not stop them.
 ///
 /// A worker retries for as long as the database is unavailable. Any other error, such as a deleted group, stops it.
 #[derive(Debug, Clone)]
@@ -38,7 +22,11 @@ pub struct Worker(Arc<WorkerState>);
 
 #[derive(Debug, Default)]
 struct WorkerState {
+    name: String,
     stopping: Signal,
+    /// It cancels the consumers and their handlers.
+    halted: Signal,
+    health: Health,
     /// Each running consumer holds a receiver.
     running: watch::Sender<()>,
     error: Mutex<Option<Error>>,
@@ -48,10 +36,9 @@ struct WorkerState {
 impl Worker {
     pub(super) fn start(
         session: &Arc<Session>,
-        group: &str,
+        name: &str,
         options: WorkerOptions,
-        input: HandlerInput,
-        handler: Handler,
+        run: impl Fn(Arc<WorkerContext>) -> BoxFuture<'static, ()>,
     ) -> Result<Self, Error> {
         let WorkerOptions { concurrency, handler_timeout } = options;
         if !(1..=CONCURRENCY_MAX).contains(&concurrency) {
@@ -59,36 +46,63 @@ impl Worker {
                 "concurrency must be 1 to {CONCURRENCY_MAX}, not {concurrency}"
             )));
         }
-        let worker = Self(Arc::default());
+        let worker =
+            Self(Arc::new(WorkerState { name: name.to_owned(), ..WorkerState::default() }));
         let running = worker.0.running.subscribe();
         session.workers.add(&worker)?;
-        let job = Arc::new(WorkerContext {
+        let context = Arc::new(WorkerContext {
             session: Arc::clone(session),
             worker: worker.clone(),
-            group: group.to_owned(),
-            input,
-            handler,
             handler_timeout,
         });
         for _ in 0..concurrency {
-            let job = Arc::clone(&job);
+            let consumer = run(Arc::clone(&context));
             let running = ConsumerGuard { worker: worker.clone(), _receiver: running.clone() };
-            session.workers.runtime.spawn(CURRENT_WORKER.scope(worker.clone(), async move {
-                consumer::run(job).await;
+            session.workers.runtime.spawn(async move {
+                running.worker.run_until_halted(consumer).await;
                 drop(running);
-            }));
+            });
         }
         Ok(worker)
     }
 
-    /// Waits for the running handlers, and releases the other events. If a handler calls it, it returns at once.
+    /// Waits for the running handlers until their [timeout](WorkerOptions::handler_timeout), and releases the other
+    /// events. If a handler calls it, it returns at once.
     ///
     /// # Errors
     ///
     /// Returns the error that stopped the worker.
     pub async fn stop(&self) -> Result<(), Error> {
+        self.stop_within(Duration::MAX).await
+    }
+
+    /// Stops like [`stop`](Self::stop), but returns at the timeout even if the server is silent. It then drops the futures
+    /// of the running handlers and logs a warning. Their events are delivered again when their leases have expired.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that stopped the worker.
+    pub async fn stop_within(&self, timeout: Duration) -> Result<(), Error> {
         self.0.stopping.set();
-        if self.is_current() { Ok(()) } else { self.join().await }
+        if self.is_current() {
+            return Ok(());
+        }
+        if with_timeout(timeout, self.0.running.closed()).await.is_err() {
+            self.0.halted.set();
+            tracing::warn!(
+                group = self.name(),
+                "a worker has not stopped in time, so its unfinished events will be delivered again: allow more time, or shorten its handler"
+            );
+        }
+        self.outcome()
+    }
+
+    /// Returns whether the worker is making progress, or could if there were events. Use it in a health check.
+    ///
+    /// It is false if the worker is stopping or stopped, if its last request has failed or one has taken five seconds, or
+    /// if a handler still runs after its timeout. For a projection, it is also false after `position` or `commit` has failed.
+    pub fn is_healthy(&self) -> bool {
+        !self.0.stopping.is_set() && self.0.health.is_good()
     }
 
     /// Waits until the worker has stopped.
@@ -103,8 +117,25 @@ impl Worker {
             ));
         }
         self.0.running.closed().await;
+        self.outcome()
+    }
+
+    fn outcome(&self) -> Result<(), Error> {
         self.0.reported.set();
         lock(&self.0.error).clone().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    pub(super) fn health(&self) -> &Health {
+        &self.0.health
+    }
+
+    pub(super) async fn run_until_halted(&self, work: impl Future<Output = ()>) {
+        // The error only means that the worker was halted.
+        self.0.halted.run_until_set(work).await.unwrap_or_default();
     }
 
     pub(super) fn stop_signal(&self) -> &Signal {
@@ -117,7 +148,7 @@ impl Worker {
     }
 
     fn is_current(&self) -> bool {
-        CURRENT_WORKER.try_with(|it| Arc::ptr_eq(&it.0, &self.0)).unwrap_or(false)
+        current_worker().is_some_and(|it| Arc::ptr_eq(&it.0, &self.0))
     }
 }
 
@@ -159,24 +190,25 @@ impl Workers {
     }
 
     /// Stops all workers, and returns the first error that has not been reported.
-    pub(super) async fn stop(&self) -> Result<(), Error> {
+    pub(super) async fn stop(&self, timeout: Duration) -> Result<(), Error> {
         self.closing.set();
         let mut workers = lock(&self.started).clone();
         workers.retain(|it| !it.0.reported.is_set());
         workers.iter().for_each(|it| it.stop_signal().set());
-        let mut stopped = Ok(());
+        let (mut stopped, started) = (Ok(()), Stopwatch::start());
         for worker in workers {
-            stopped = stopped.and(worker.stop().await);
+            stopped =
+                stopped.and(worker.stop_within(timeout.saturating_sub(started.elapsed())).await);
         }
         stopped
     }
 }
 
-/// The options of [`Group::start`](super::Group::start).
+/// The options of [`Group::start`](super::Group::start) and [`Projection::start`](super::Projection::start).
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct WorkerOptions {
-    concurrency: usize,
+    pub(super) concurrency: usize,
     handler_timeout: Duration,
 }
 
@@ -197,57 +229,11 @@ impl WorkerOptions {
         Self { concurrency, ..self }
     }
 
-    /// Sets how long the lease is renewed for one call of the handler. It then expires, but the handler is not interrupted.
+    /// Sets how long one call of the handler may take. It then counts as a failure, and its future is dropped.
+    ///
+    /// A blocking handler cannot be interrupted, so it runs on while its event is delivered again. While 100 such calls
+    /// run, the worker takes no more events.
     pub fn handler_timeout(self, handler_timeout: Duration) -> Self {
         Self { handler_timeout, ..self }
     }
-}
-
-/// The failure of a handler. `?` converts any error to it.
-///
-/// The worker logs the error, and sends only the name of its type to the server. A message can quote the payload, and
-/// erasure does not remove reasons.
-#[derive(Debug)]
-pub struct HandlerError {
-    pub(super) error: BoxError,
-    pub(super) reason: &'static str,
-    pub(super) parks: bool,
-}
-
-impl HandlerError {
-    /// Parks the event's stream until it is retried. The server stores the reason as given. For a handler of batches, this
-    /// is an ordinary failure.
-    pub fn park(reason: impl Into<String>) -> Self {
-        let reason =
-            Some(reason.into()).filter(|it| !it.is_empty()).unwrap_or_else(|| "Park".to_owned());
-        Self { error: reason.into(), reason: "Park", parks: true }
-    }
-
-    pub(super) fn panicked() -> Self {
-        Self { error: "the handler panicked".into(), reason: "panic", parks: false }
-    }
-}
-
-impl<X: Into<BoxError>> From<X> for HandlerError {
-    fn from(error: X) -> Self {
-        Self { error: error.into(), reason: type_name::<X>(), parks: false }
-    }
-}
-
-/// Adapts a blocking handler, which runs on another thread with the consumer's span and worker.
-pub(crate) fn wrap_blocking<T: Send + 'static>(
-    handler: impl Fn(T) -> Result<(), HandlerError> + Send + Sync + 'static,
-) -> impl Fn(T) -> HandlerFuture + Send + Sync {
-    let handler = Arc::new(handler);
-    move |events| {
-        let handler = Arc::clone(&handler);
-        spawn_blocking(Box::new(move || handler(events)))
-    }
-}
-
-fn spawn_blocking(work: Box<dyn FnOnce() -> Result<(), HandlerError> + Send>) -> HandlerFuture {
-    let (worker, span) = (CURRENT_WORKER.get(), Span::current());
-    let thread = system::runtime()
-        .spawn_blocking(move || CURRENT_WORKER.sync_scope(worker, || span.in_scope(work)));
-    Box::pin(async { thread.await.unwrap_or_else(|_| Err(HandlerError::panicked())) })
 }

@@ -33,8 +33,8 @@ pub struct Receipt {
     pub repeated: bool,
 }
 
-/// Tells whether two payloads of one event type have equal data. For example, a hash map has no fixed order.
-type IsSameData<'a> = dyn Fn(&str, &[u8], &[u8]) -> bool + Sync + 'a;
+/// Tells whether two payloads, each with its type, have equal data. For example, a hash map has no fixed order.
+type IsSameData<'a> = dyn Fn([(&str, &[u8]); 2]) -> bool + Sync + 'a;
 
 pub(super) fn write_id(given: Option<&str>) -> Result<String, Error> {
     match given {
@@ -159,7 +159,7 @@ async fn find_identical_write(
             return Ok(None);
         }
         for (found, event) in page.events.into_iter().zip(events.iter().skip(compared)) {
-            if !is_same_event(&RawEvent::new(found), event, is_same_data) {
+            if !is_same_event(scope, &RawEvent::new(found), event, is_same_data) {
                 return Ok(None);
             }
             compared += 1;
@@ -168,14 +168,22 @@ async fn find_identical_write(
     parse_receipt(scope, id, &reply).map(Some)
 }
 
-fn is_same_event(stored: &RawEvent, event: &EncodedEvent, is_same_data: &IsSameData<'_>) -> bool {
+fn is_same_event(
+    scope: &KeyedSession,
+    stored: &RawEvent,
+    event: &EncodedEvent,
+    is_same_data: &IsSameData<'_>,
+) -> bool {
     // The server does not compare erased content either.
-    stored.event_type == event.event_type
+    scope.session.types.families().are_related(&stored.event_type, &event.event_type)
         && stored.data.as_ref().is_none_or(|payload| {
             BTreeSet::from_iter(&stored.tags) == BTreeSet::from_iter(&event.tags)
                 && Metadata::is_same(&stored.metadata, &event.metadata)
-                && (*payload == event.payload
-                    || is_same_data(&event.event_type, payload, &event.payload))
+                && (stored.event_type == event.event_type && *payload == event.payload
+                    || is_same_data([
+                        (&stored.event_type, payload),
+                        (&event.event_type, &event.payload),
+                    ]))
         })
 }
 

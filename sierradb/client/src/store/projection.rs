@@ -1,0 +1,249 @@
+//! A read model that saves its position in the same transaction as its data, and for which any process can wait.
+
+mod projector;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb_protocol::reply::ReplyError;
+use sierradb_protocol::{Filter, Position};
+use uuid::Uuid;
+
+use super::Store;
+use super::error::Error;
+use super::event::{self, Event, RawEvent};
+use super::filter;
+use super::handler::{HandlerError, HandlerFuture};
+use super::limits::{MARK_POLL_MAX, MARK_POLL_MIN, SEARCH_PAGE_EVENTS};
+use super::read::OrderedPage;
+use super::session::{SendOptions, Session, words};
+use super::worker::{Worker, WorkerOptions};
+use super::write::Receipt;
+use crate::system::{self, Stopwatch};
+use projector::{Commit, Projector};
+
+/// The name of the worker, in logs and for the hook that creates spans.
+const NAME: &str = "projection";
+
+type ReadMark = Arc<dyn Fn() -> HandlerFuture<Option<String>> + Send + Sync>;
+
+/// The read model of [`Store::projection`].
+///
+/// Its *mark* is the text `<database id>:<position>`, which the application saves with its data. To rebuild the model,
+/// delete both. A mark of another database, such as a restored one, causes [`Error::DatabaseChanged`].
+pub struct Projection<E> {
+    store: Store<E>,
+    source: Source,
+}
+
+/// The part of a projection that does not depend on the application's types.
+#[derive(Clone)]
+struct Source {
+    session: Arc<Session>,
+    filter: Filter,
+    read_mark: ReadMark,
+}
+
+impl<E> Projection<E> {
+    pub(super) fn new(store: &Store<E>, filter: &Filter, read_mark: ReadMark) -> Self {
+        let session = Arc::clone(&store.scope.session);
+        let source = Source { session, filter: store.widen(filter), read_mark };
+        Self { store: store.clone(), source }
+    }
+
+    /// Starts a worker that calls `commit(events, old, new)` with lists of events, which end at transaction boundaries.
+    ///
+    /// In one transaction, `commit` must replace the mark `old` with `new` and apply the events. If the saved mark is not
+    /// `old`, it must change nothing, and may return or fail. So several processes can run one projection. A failure is
+    /// retried after a delay that doubles from 100 ms to 30 s.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the filter is invalid, the concurrency is not 1, or the store is closed. The worker stops with
+    /// [`Error::Invalid`] if the mark is malformed, or if `commit` succeeds twice in a row without saving it.
+    pub fn start<F>(
+        &self,
+        options: WorkerOptions,
+        commit: impl Fn(Vec<Event<E>>, Option<String>, String) -> F + Send + Sync + 'static,
+    ) -> Result<Worker, Error>
+    where
+        E: 'static,
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
+        if options.concurrency != 1 {
+            return Err(Error::invalid(
+                "a projection commits its events in one order: remove concurrency from its options",
+            ));
+        }
+        filter::into_arguments(&self.source.filter)?;
+        let store = self.store.clone();
+        let commit: Commit = Arc::new(move |events, old, new| {
+            Ok(Box::pin(commit(event::decode(&store, events)?, old, new)))
+        });
+        Worker::start(&self.source.session, NAME, options, |context| {
+            Box::pin(Projector::new(context, self.source.clone(), Arc::clone(&commit)).run())
+        })
+    }
+
+    /// Waits until the read model includes all matching events up to the end of a write. Its worker can run in another
+    /// process.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::WaitTimeout`], also if `position` keeps failing. It ends within a quarter of a second after
+    /// the timeout. With a timeout of zero, it checks once, for up to a second.
+    pub async fn wait(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
+        let Some(stream) = receipt.versions.keys().next() else { return Ok(()) };
+        self.source.wait(receipt.position, stream, timeout).await
+    }
+
+    /// Waits until the read model includes all matching events up to this position.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`wait`](Self::wait). The `stream` of a timeout is empty if no missing event has been found yet.
+    pub async fn wait_for(&self, position: Position, timeout: Duration) -> Result<(), Error> {
+        self.source.wait(Some(position), "", timeout).await
+    }
+}
+
+impl<E> Clone for Projection<E> {
+    fn clone(&self) -> Self {
+        Self { store: self.store.clone(), source: self.source.clone() }
+    }
+}
+
+impl<E> fmt::Debug for Projection<E> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Projection").field("store", &self.store).finish_non_exhaustive()
+    }
+}
+
+impl Source {
+    /// Waits for a position, or else for the newest matching event.
+    async fn wait(
+        &self,
+        target: Option<Position>,
+        stream: &str,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let (started, stream) = (Stopwatch::start(), stream.to_owned());
+        let mut wait = Wait { source: self, started, timeout, stream, failure: None };
+        self.session.limit_wait(timeout, wait.run(target)).await.map_err(|error| {
+            error.waiting_for(&wait.stream, || match &wait.failure {
+                Some(error) => format!("failed to read the mark of a projection in time: {error}"),
+                None => "the projection has not reached the write in time: check that the server answers, and that the projection runs without errors".to_owned(),
+            })
+        })
+    }
+
+    fn format_mark(&self, position: Position) -> String {
+        format!("{}:{position}", self.session.database_id)
+    }
+
+    fn parse_mark(&self, mark: Option<&str>) -> Result<Option<Position>, Error> {
+        let Some(mark) = mark.filter(|it| !it.is_empty()) else { return Ok(None) };
+        let parse = || {
+            let (id, position) = mark.split_once(':')?;
+            Some((Uuid::try_parse(id).ok()?, Position::from_word(position.as_bytes())?))
+        };
+        match parse() {
+            Some((id, position)) if id == self.session.database_id => Ok(Some(position)),
+            Some((id, _)) => Err(Error::DatabaseChanged {
+                message: format!(
+                    "the projection's mark belongs to database {id}, not {}, which may be a restored one: rebuild the read model without a mark",
+                    self.session.database_id
+                ),
+            }),
+            None => Err(Error::invalid(
+                "the projection's mark is malformed: let position return the text that commit got as `new`",
+            )),
+        }
+    }
+}
+
+/// One call of `wait`.
+struct Wait<'a> {
+    source: &'a Source,
+    started: Stopwatch,
+    timeout: Duration,
+    /// The stream of the event that it is waiting for.
+    stream: String,
+    /// The error of the last `position`.
+    failure: Option<String>,
+}
+
+impl Wait<'_> {
+    async fn run(&mut self, target: Option<Position>) -> Result<(), Error> {
+        let target = match target {
+            Some(target) => target,
+            None => match self.find("LATEST".to_owned(), Some("REV")).await? {
+                Some(newest) => position_of(&newest)?,
+                None => return Ok(()),
+            },
+        };
+        // With a filter, the mark may never reach the target. So it is compared with the next matching event.
+        let (mut missing, mut pause) = (None, MARK_POLL_MIN);
+        loop {
+            if let Some(mark) = self.read_mark().await?
+                && mark >= missing
+            {
+                if mark >= Some(target) {
+                    return Ok(());
+                }
+                let Some(next) = self.find(cursor_after(mark), None).await? else { return Ok(()) };
+                (missing, pause) = (Some(position_of(&next)?), MARK_POLL_MIN);
+                if missing > Some(target) {
+                    return Ok(());
+                }
+                self.stream = next.stream;
+            }
+            if self.left().is_zero() {
+                return Err(Error::silent_wait());
+            }
+            system::sleep(pause.min(self.left())).await;
+            pause = (pause * 2).min(MARK_POLL_MAX);
+        }
+    }
+
+    /// Returns the position of the mark, or `None` if the application has failed to read it.
+    async fn read_mark(&mut self) -> Result<Option<Option<Position>>, Error> {
+        self.source.session.check_open()?;
+        let mark = (self.source.read_mark)().await;
+        self.failure = mark.as_ref().err().map(|it| it.error.to_string());
+        mark.ok().map(|mark| self.source.parse_mark(mark.as_deref())).transpose()
+    }
+
+    /// Returns the first matching event from a cursor on, without its payload.
+    async fn find(
+        &self,
+        mut cursor: String,
+        order: Option<&str>,
+    ) -> Result<Option<RawEvent>, Error> {
+        let (session, filter) =
+            (&self.source.session, filter::into_arguments(&self.source.filter)?);
+        loop {
+            let mut words = words!["EALL", cursor, "ORDERED", "WITHPOSITION", order, &filter];
+            words.arg(("NOPAYLOAD", "COUNT", SEARCH_PAGE_EVENTS));
+            let reply = session.send(words, SendOptions::waiting(self.left())).await?;
+            let page = OrderedPage::read(session, &reply)?;
+            if !page.events.is_empty() || !page.has_more {
+                return Ok(page.events.into_iter().next());
+            }
+            cursor = page.cursor;
+        }
+    }
+
+    fn left(&self) -> Duration {
+        self.timeout.saturating_sub(self.started.elapsed())
+    }
+}
+
+fn cursor_after(position: Option<Position>) -> String {
+    position.map_or_else(|| "0".to_owned(), |it| it.to_string())
+}
+
+fn position_of(event: &RawEvent) -> Result<Position, Error> {
+    Ok(event.position.ok_or(ReplyError::Missing { name: "position" })?)
+}

@@ -1,0 +1,167 @@
+//! The loop of a projection's worker.
+//!
+//! Only the saved mark says what has been committed. So it is read after each commit, whether that has failed or not.
+
+use std::sync::Arc;
+
+use sierradb_protocol::Position;
+
+use super::{NAME, Source, cursor_after, position_of};
+use crate::group::milliseconds;
+use crate::store::error::Error;
+use crate::store::event::RawEvent;
+use crate::store::filter;
+use crate::store::handler::{HandlerError, HandlerFuture, WorkerContext, failure_delay};
+use crate::store::limits::{MARK_INTERVAL, PAGE_EVENTS, UNSAVED_MARKS_MAX, WORKER_BLOCK_TIME};
+use crate::store::read::OrderedPage;
+use crate::store::router::Target;
+use crate::store::session::words;
+use crate::store::warnings::Warning;
+use crate::system::Stopwatch;
+
+/// Decodes events, and passes them to the application with the old and the new mark.
+pub(super) type Commit = Arc<
+    dyn Fn(Vec<RawEvent>, Option<String>, String) -> Result<HandlerFuture, Error> + Send + Sync,
+>;
+
+pub(super) struct Projector {
+    context: Arc<WorkerContext>,
+    source: Source,
+    commit: Commit,
+    /// The mark as the application has returned it, and its position.
+    mark: Option<String>,
+    position: Option<Position>,
+    /// When the mark was read. It is `None` if that is due.
+    checked: Option<Stopwatch>,
+    /// It lies after the mark, and no matching event lies between the two.
+    cursor: String,
+    /// The failures of `commit` at this mark, and the calls in a row that have succeeded without moving it.
+    failures: u32,
+    unsaved: u32,
+}
+
+impl Projector {
+    pub(super) fn new(context: Arc<WorkerContext>, source: Source, commit: Commit) -> Self {
+        Self {
+            context,
+            source,
+            commit,
+            mark: None,
+            position: None,
+            checked: None,
+            cursor: cursor_after(None),
+            failures: 0,
+            unsaved: 0,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        while self.context.may_continue().await {
+            if let Err(error) = self.next_page().await {
+                self.context.report(error);
+            }
+        }
+    }
+
+    async fn next_page(&mut self) -> Result<(), Error> {
+        if self.checked.is_none_or(|it| it.elapsed() >= MARK_INTERVAL) {
+            self.read_mark(&mut None).await?;
+        }
+        let page = self.read().await?;
+        let Some(last) = page.events.last() else {
+            self.cursor = page.cursor;
+            self.set_failures(0);
+            return Ok(());
+        };
+        if self.context.is_stopping() {
+            return Ok(());
+        }
+        let (old, new) = (self.position, position_of(last)?);
+        let (commit, marks) =
+            (Arc::clone(&self.commit), (self.mark.clone(), self.source.format_mark(new)));
+        let committed = self.context.handle(page.events, move |it| commit(it, marks.0, marks.1));
+        let mut failure = committed.await.err();
+        let has_failed = failure.is_some();
+        if let Some(timeout) = failure.take_if(|it| it.is_timeout()) {
+            log_commit_failure(&timeout);
+        }
+        self.read_mark(&mut failure).await?;
+        if self.position == Some(new) {
+            self.cursor = page.cursor;
+        }
+        if self.position != old {
+            // Either the commit was saved, or another process has won.
+            return Ok(());
+        }
+        if has_failed {
+            failure.inspect(log_commit_failure);
+            self.unsaved = 0;
+            self.set_failures(self.failures.saturating_add(1));
+            self.context.pause(failure_delay(self.failures - 1)).await;
+            self.checked = None;
+            return Ok(());
+        }
+        self.unsaved += 1;
+        if self.unsaved >= UNSAVED_MARKS_MAX {
+            return Err(Error::invalid(
+                "commit did not save the mark: store `new` where position reads it, in the transaction of the events",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Reads the mark, and continues from it if it has moved.
+    ///
+    /// If that is delayed, it logs the failure of the last commit, which can no longer be told from a lost race.
+    async fn read_mark(&mut self, unexplained: &mut Option<HandlerError>) -> Result<(), Error> {
+        let mut failures = 0;
+        let mark = loop {
+            if !self.context.may_continue().await {
+                unexplained.take().inspect(log_commit_failure);
+                return Err(Error::closed());
+            }
+            let read_mark = Arc::clone(&self.source.read_mark);
+            let error = match self.context.call(Box::pin(async move { read_mark().await })).await {
+                Ok(mark) => break mark,
+                Err(failure) => failure.error,
+            };
+            unexplained.take().inspect(log_commit_failure);
+            tracing::error!(error = &*error, "failed to read the mark of a projection");
+            self.context.worker.health().set_projection_failed(true);
+            self.context.pause(failure_delay(failures)).await;
+            failures = failures.saturating_add(1);
+        };
+        let position = self.source.parse_mark(mark.as_deref())?;
+        if position != self.position {
+            (self.position, self.cursor) = (position, cursor_after(position));
+            (self.failures, self.unsaved) = (0, 0);
+        }
+        (self.mark, self.checked) = (mark, Some(Stopwatch::start()));
+        self.set_failures(self.failures);
+        Ok(())
+    }
+
+    async fn read(&self) -> Result<OrderedPage, Error> {
+        let mut words = words!["EALL", &self.cursor, "ORDERED", "WITHPOSITION", "WHOLE"];
+        words.arg((filter::into_arguments(&self.source.filter)?, "COUNT", PAGE_EVENTS));
+        words.arg(("BLOCK", milliseconds(WORKER_BLOCK_TIME)));
+        let session = &self.context.session;
+        let reply = self.context.send(words, Target::Database, WORKER_BLOCK_TIME).await?;
+        let page = OrderedPage::read(session, &reply)?;
+        if page.has_trimmed && session.warnings.is_first(Warning::TrimmedProjection, NAME) {
+            tracing::warn!(
+                "a projection has passed trimmed events, so its read model may lack them: check that no trim or retention rule covers its streams"
+            );
+        }
+        Ok(page)
+    }
+
+    fn set_failures(&mut self, failures: u32) {
+        self.failures = failures;
+        self.context.worker.health().set_projection_failed(failures > 0);
+    }
+}
+
+fn log_commit_failure(failure: &HandlerError) {
+    tracing::error!(error = &*failure.error, "failed to commit events of a projection");
+}

@@ -1,0 +1,227 @@
+//! Finds and saves the snapshots of one stream. [`crate::snapshot`] defines their format.
+//!
+//! A model that accepts erased events must forget them too. So it stores the key's last erasure notice in the schema, as
+//! `<name> after-erasure=<id>`, and a snapshot with another suffix is outdated. The notice is read before any event, so
+//! an erasure during a load outdates the snapshot of that load.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sierradb_protocol::limits::{POSITION_MAX, STREAM_ID_MAX_BYTES};
+use sierradb_protocol::reply::{Fields, RowBatch, TaggedBatch, TaggedEvent};
+use sierradb_protocol::{EventField, ExpectedVersion, FieldList, Value};
+
+use super::error::{BoxError, Error};
+use super::event::{EncodedEvent, NOTICE_PREFIX};
+use super::limits::SNAPSHOT_SEARCH_MAX;
+use super::session::{KeyedSession, words};
+use super::warnings::Warning;
+use super::write::{expected_version, stream_check, write};
+use crate::snapshot::{EVENT_NAME, LastEvent, read_metadata, snapshot_metadata, snapshot_stream};
+use crate::system;
+
+const AFTER_ERASURE: &str = " after-erasure=";
+const SEARCH_FIELDS: FieldList = FieldList::new(EventField::StreamVersion)
+    .with(EventField::EventName)
+    .with(EventField::Metadata);
+
+/// The snapshots that one load can use.
+pub(super) struct Snapshots<'a> {
+    scope: &'a KeyedSession,
+    /// The stream of the events.
+    stream: &'a str,
+    /// The model's name for its schema.
+    name: &'static str,
+    /// The schema of the next snapshot.
+    schema: String,
+    tracks_erasures: bool,
+    /// The version of the stream of snapshots.
+    version: ExpectedVersion,
+    newest: Option<Snapshot>,
+}
+
+pub(super) struct Snapshot {
+    pub(super) last: LastEvent,
+    pub(super) payload: Bytes,
+    /// Whether it stays usable if its last event is erased.
+    pub(super) may_end_erased: bool,
+    schema: String,
+}
+
+impl<'a> Snapshots<'a> {
+    /// Finds the newest snapshot with this schema. Returns `None` if the stream cannot have snapshots.
+    pub(super) async fn read(
+        scope: &'a KeyedSession,
+        stream: &'a str,
+        name: &'static str,
+    ) -> Result<Option<Self>, Error> {
+        Self::new(scope, stream, name).find_newest().await
+    }
+
+    /// Does the same for a model that accepts erased events.
+    pub(super) async fn read_after_erasures(
+        scope: &'a KeyedSession,
+        stream: &'a str,
+        name: &'static str,
+    ) -> Result<Option<Self>, Error> {
+        let schema = match current_schema(scope, stream, name).await {
+            Err(error @ Error::Denied { .. }) => {
+                if scope.session.warnings.is_first(Warning::UncheckedSnapshot, name) {
+                    tracing::warn!(
+                        schema = name,
+                        %error,
+                        "loading without snapshots, because erasures cannot be checked: allow ESINFO for the stream and for sierradb.erased.*"
+                    );
+                }
+                None
+            }
+            schema => schema?,
+        };
+        let Some(schema) = schema else { return Ok(None) };
+        Self { schema, tracks_erasures: true, ..Self::new(scope, stream, name) }.find_newest().await
+    }
+
+    fn new(scope: &'a KeyedSession, stream: &'a str, name: &'static str) -> Self {
+        let (schema, version) = (name.to_owned(), ExpectedVersion::Empty);
+        Self { scope, stream, name, schema, tracks_erasures: false, version, newest: None }
+    }
+
+    /// Returns the newest snapshot, unless an erasure has outdated it.
+    pub(super) fn current(&self) -> Option<&Snapshot> {
+        self.newest.as_ref().filter(|it| it.schema == self.schema)
+    }
+
+    /// Returns the outdated snapshot of a stream that cannot be replayed. Its successors are outdated too.
+    pub(super) fn accept_outdated(&mut self) -> Option<&Snapshot> {
+        let snapshot = self.newest.as_mut().filter(|it| it.schema != self.schema)?;
+        if self.scope.session.warnings.is_first(Warning::OutdatedSnapshot, self.name) {
+            tracing::warn!(
+                schema = self.name,
+                stream = self.stream,
+                "a state may include erased events, because its stream is trimmed and its snapshot is older than an erasure: erase the whole stream if it was affected"
+            );
+        }
+        self.schema.clone_from(&snapshot.schema);
+        snapshot.may_end_erased = true;
+        Some(snapshot)
+    }
+
+    /// Tries once to save a state, and only logs a failure.
+    pub(super) async fn save(&self, last: LastEvent, payload: Result<Vec<u8>, BoxError>) {
+        let payload = match payload {
+            Ok(payload) => payload,
+            Err(error) => {
+                if self.scope.session.warnings.is_first(Warning::UnsavedState, self.name) {
+                    tracing::warn!(schema = self.name, stream = self.stream, %error, "failed to save a snapshot");
+                }
+                return;
+            }
+        };
+        let event = EncodedEvent {
+            stream: snapshot_stream(self.stream),
+            event_type: EVENT_NAME.to_owned(),
+            payload,
+            metadata: snapshot_metadata(last, &self.schema).into(),
+            tags: Vec::new(),
+        };
+        let check = stream_check(&event.stream, self.version);
+        match write(self.scope, &system::random_name(), check, &[event], Some(Duration::ZERO)).await
+        {
+            Ok(_) => {}
+            // Another load was faster, or the user may only read.
+            Err(error @ (Error::Conflict { .. } | Error::Denied { .. })) => {
+                tracing::debug!(stream = self.stream, %error, "failed to save a snapshot")
+            }
+            Err(error) => tracing::warn!(stream = self.stream, %error, "failed to save a snapshot"),
+        }
+    }
+
+    async fn find_newest(mut self) -> Result<Option<Self>, Error> {
+        let (snapshots, key) = (snapshot_stream(self.stream), self.scope.key_arguments());
+        if snapshots.len() > STREAM_ID_MAX_BYTES {
+            return Ok(None);
+        }
+        let words = words!["ESCAN", &snapshots, "+", "-", key, "COUNT", "1"];
+        let mut page = match self.scope.request(words, &snapshots).await {
+            Err(error @ Error::Denied { .. }) => {
+                tracing::debug!(%error, "loading without a snapshot");
+                return Ok(None);
+            }
+            reply => TaggedBatch::read(&reply?)?,
+        };
+        let newest = page.events.pop();
+        self.version = expected_version(
+            newest.as_ref().map(|it| it.stream_version).or(page.trimmed.checked_sub(1)),
+        );
+        let has_older = page.has_more && newest.as_ref().is_some_and(|it| !it.is_erased);
+        if let Some(event) = newest {
+            self.newest = self.parse(event);
+        }
+        if self.newest.is_none()
+            && has_older
+            && let Some(version) = self.search(&snapshots).await?
+        {
+            let words = words!["ESCAN", &snapshots, version, version, key];
+            let mut page = TaggedBatch::read(&self.scope.request(words, &snapshots).await?)?;
+            self.newest = page.events.pop().and_then(|it| self.parse(it));
+        }
+        Ok(Some(self))
+    }
+
+    /// Returns the version of the model's newest snapshot, among those of other models.
+    async fn search(&self, snapshots: &str) -> Result<Option<u64>, Error> {
+        let fields: Vec<_> = SEARCH_FIELDS.as_slice().iter().map(|it| it.name()).collect();
+        let mut words = words!["ESCAN", snapshots, "+", "-", self.scope.key_arguments()];
+        words.arg(("COUNT", SNAPSHOT_SEARCH_MAX, "FIELDS", fields.len(), fields));
+        for row in RowBatch::read(&self.scope.request(words, snapshots).await?, SEARCH_FIELDS)?.rows
+        {
+            // An erased snapshot has no metadata. Older ones may hold the data for which it was erased.
+            let Some(metadata) = row.metadata.filter(|it| !it.is_empty()) else { break };
+            let found = read_metadata(&row.event_name.unwrap_or_default(), &metadata);
+            if found.is_some_and(|(_, schema)| self.is_own(schema)) {
+                return Ok(row.stream_version);
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse(&self, event: TaggedEvent) -> Option<Snapshot> {
+        let (last, schema) = read_metadata(&event.event_name, &event.metadata)?;
+        (self.is_own(schema) && last.stream_version < POSITION_MAX).then(|| Snapshot {
+            last,
+            payload: event.payload.clone(),
+            may_end_erased: schema != self.name,
+            schema: schema.to_owned(),
+        })
+    }
+
+    fn is_own(&self, schema: &str) -> bool {
+        schema.strip_prefix(self.name).is_some_and(|suffix| {
+            suffix.is_empty() || (self.tracks_erasures && suffix.starts_with(AFTER_ERASURE))
+        })
+    }
+}
+
+/// Returns the schema that includes the last erasure in the stream's key, or `None` if the stream is empty.
+async fn current_schema(
+    scope: &KeyedSession,
+    stream: &str,
+    name: &str,
+) -> Result<Option<String>, Error> {
+    let info = scope.request(words!["ESINFO", stream, scope.key_arguments()], stream).await?;
+    if info == Value::Null {
+        return Ok(None);
+    }
+    let key = Fields::of(&info)?.get("partition_key")?.uuid()?.to_string();
+    let words = words!["ESINFO", format!("{NOTICE_PREFIX}{key}"), "PARTITION_KEY", key];
+    let notices = scope.request(words, stream).await?;
+    if notices == Value::Null {
+        return Ok(Some(name.to_owned()));
+    }
+    let notices = Fields::of(&notices)?;
+    let last = match notices.get("last_event_id").and_then(Value::uuid) {
+        Ok(id) => id.to_string(),
+        Err(_) => notices.get("stream_version")?.number::<u64>()?.to_string(),
+    };
+    Ok(Some(format!("{name}{AFTER_ERASURE}{last}")))
+}

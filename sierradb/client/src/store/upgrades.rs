@@ -1,0 +1,177 @@
+//! Reads the events of earlier releases as the types that have replaced them.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::codec::Codec;
+use super::error::BoxError;
+use super::event_types::EventTypes;
+
+/// A codec that reads old types of events as new ones. Pass it to [`Store::connect_with`](super::Store::connect_with).
+///
+/// An upgraded event has the new type everywhere, and a filter or condition with either name matches both. A new type can
+/// be the old type of another upgrade. An old type can stay in the enum, so that it can still be written.
+///
+/// Connecting fails if upgrades form a cycle, if a type has two, or if [`Json`](super::Json) does not know a new type.
+///
+/// ```
+/// # #[cfg(feature = "json")] {
+/// use sierradb_client::store::{Json, Upgrades};
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// enum Hotel {
+///     BookingPlaced { room: u32, currency: String },
+/// }
+///
+/// let codec = Upgrades::<Hotel>::new(Json).upgrade("RoomBooked", "BookingPlaced", |mut old| {
+///     old["currency"] = "EUR".into();
+///     Ok(old)
+/// });
+/// # }
+/// ```
+#[must_use]
+pub struct Upgrades<E> {
+    codec: Box<dyn Codec<E>>,
+    /// The step that follows each old type.
+    steps: BTreeMap<String, Step<E>>,
+    repeated: Option<String>,
+}
+
+struct Step<E> {
+    new: String,
+    change: Change<E>,
+}
+
+enum Change<E> {
+    Name,
+    #[cfg(feature = "json")]
+    Json(Box<Conversion<serde_json::Value>>),
+    Data(Box<Conversion<E>>),
+}
+
+type Conversion<T> = dyn Fn(T) -> Result<T, BoxError> + Send + Sync;
+
+impl<E> Upgrades<E> {
+    /// Wraps a codec, such as [`Json`](super::Json).
+    pub fn new(codec: impl Codec<E> + 'static) -> Self {
+        Self { codec: Box::new(codec), steps: BTreeMap::new(), repeated: None }
+    }
+
+    /// Reads the payloads of the type `old` as those of `new`.
+    pub fn rename(self, old: &str, new: &str) -> Self {
+        self.add(old, new, Change::Name)
+    }
+
+    /// Changes the JSON payloads of the type `old`, and reads the results as those of `new`.
+    #[cfg(feature = "json")]
+    pub fn upgrade(
+        self,
+        old: &str,
+        new: &str,
+        change: impl Fn(serde_json::Value) -> Result<serde_json::Value, BoxError>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        self.add(old, new, Change::Json(Box::new(change)))
+    }
+
+    /// Changes the data that the codec decodes for the type `old` to data of the type `new`. It works with any format.
+    pub fn convert(
+        self,
+        old: &str,
+        new: &str,
+        change: impl Fn(E) -> Result<E, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.add(old, new, Change::Data(Box::new(change)))
+    }
+
+    fn add(mut self, old: &str, new: &str, change: Change<E>) -> Self {
+        if self.steps.insert(old.to_owned(), Step { new: new.to_owned(), change }).is_some() {
+            self.repeated = Some(old.to_owned());
+        }
+        self
+    }
+
+    /// Returns the steps from a type on. With a cycle, the last one leads to an old type.
+    fn chain(&self, name: &str) -> impl Iterator<Item = &Step<E>> {
+        std::iter::successors(self.steps.get(name), |it| self.steps.get(&it.new))
+            .take(self.steps.len())
+    }
+
+    fn decode_known(&self, name: &str, payload: &[u8]) -> Result<E, BoxError> {
+        let unknown =
+            || format!("an upgrade needs the type {name:?}, which the codec lacks").into();
+        self.codec.decode(name, payload)?.ok_or_else(unknown)
+    }
+}
+
+impl<E> Codec<E> for Upgrades<E> {
+    fn encode(&self, data: &E) -> Result<(String, Vec<u8>), BoxError> {
+        self.codec.encode(data)
+    }
+
+    fn decode(&self, event_type: &str, payload: &[u8]) -> Result<Option<E>, BoxError> {
+        if !self.steps.contains_key(event_type) {
+            return self.codec.decode(event_type, payload);
+        }
+        let (mut name, mut payload) = (event_type, Cow::Borrowed(payload));
+        for Step { new, change } in self.chain(event_type) {
+            match change {
+                Change::Name => {}
+                #[cfg(feature = "json")]
+                Change::Json(change) => {
+                    let old = serde_json::from_slice(super::json::or_empty(&payload))?;
+                    payload = serde_json::to_vec(&change(old)?)?.into();
+                }
+                Change::Data(change) => {
+                    let data = change(self.decode_known(name, &payload)?)?;
+                    let (found, encoded) = self.codec.encode(&data)?;
+                    if found != *new {
+                        let problem = format!("the upgrade of {name:?} returns {found:?}");
+                        return Err(format!("{problem} instead of {new:?}").into());
+                    }
+                    payload = encoded.into();
+                }
+            }
+            name = new;
+        }
+        self.decode_known(name, &payload).map(Some)
+    }
+
+    fn decode_notice(&self, payload: &[u8]) -> Result<Option<E>, BoxError> {
+        self.codec.decode_notice(payload)
+    }
+
+    fn event_types(&self) -> Result<EventTypes, BoxError> {
+        if let Some(old) = &self.repeated {
+            return Err(format!("the type {old:?} has two upgrades: remove one").into());
+        }
+        let mut types = self.codec.event_types()?;
+        for (old, step) in &self.steps {
+            let new = &self.chain(old).last().unwrap_or(step).new;
+            if self.steps.contains_key(new) {
+                return Err(format!(
+                    "the upgrades of {old:?} form a cycle: give each new form of an event a new name"
+                )
+                .into());
+            }
+            let new = types.upgraded(new).to_owned();
+            if types.known.as_ref().is_some_and(|it| !it.contains(&new)) {
+                return Err(format!(
+                    "{old:?} is upgraded to the unknown type {new:?}: add that to the enum of events"
+                )
+                .into());
+            }
+            types.add_upgrade(old, &new);
+        }
+        Ok(types)
+    }
+}
+
+impl<E> fmt::Debug for Upgrades<E> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_map().entries(self.steps.iter().map(|(old, it)| (old, &it.new))).finish()
+    }
+}
