@@ -146,6 +146,10 @@ impl Pool {
         idle.iter().rposition(|it| it.node == node).map(|index| idle.remove(index))
     }
 
+    pub(super) fn has_idle(&self, node: usize, peer: &Arc<Peer>) -> bool {
+        lock(&self.links).idle.iter().any(|it| it.node == node && Arc::ptr_eq(&it.peer, peer))
+    }
+
     pub(super) fn release(&self, link: Arc<Link>) {
         let mut links = lock(&self.links);
         if !links.is_closed {

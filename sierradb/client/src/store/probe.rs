@@ -127,16 +127,16 @@ impl Prober {
     }
 }
 
-/// Returns the server that answers at an address. Its connection stays open for the retry of the silent request.
+/// Returns the server that answers at an address. One connection to it stays open for the retry of the silent request.
 async fn ask(pool: &Pool, node: usize) -> Option<Arc<Peer>> {
-    let link = match pool.take_idle(node) {
-        // A single address may be a load balancer, which chooses another node only for a new connection.
-        Some(link) if pool.node_count() > 1 => {
-            link.send(&words!["HELLO", "3"]).await.ok().map(|_| link)?
-        }
-        _ => pool.open(node, PROBE_INTERVAL).await.ok()?,
+    // A single address may be a load balancer, which chooses another node only for a new connection.
+    let link = match (pool.node_count() > 1).then(|| pool.take_idle(node)).flatten() {
+        Some(link) => link.send(&words!["HELLO", "3"]).await.ok().map(|_| link)?,
+        None => pool.open(node, PROBE_INTERVAL).await.ok()?,
     };
     let peer = Arc::clone(&link.peer);
-    pool.release(link);
+    if !pool.has_idle(node, &peer) {
+        pool.release(link);
+    }
     Some(peer)
 }

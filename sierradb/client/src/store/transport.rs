@@ -58,10 +58,6 @@ impl Endpoint {
 }
 
 /// Tries all addresses of a host at once, because one that drops packets would use up the time limit.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a client runs in an application, not in a simulation"
-)]
 async fn connect(host: &str, port: u16) -> io::Result<Socket> {
     let addresses = tokio::net::lookup_host((host, port)).await?;
     let attempts: Vec<_> = addresses.map(|it| Box::pin(Socket::connect(it))).collect();
