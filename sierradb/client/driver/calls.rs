@@ -121,7 +121,7 @@ impl Driver {
                     (Some(view), None) => wait!(view.wait(&self.receipt, timeout))?,
                     (None, _) => wait!(group().wait(&self.receipt, timeout))?,
                 }
-                .into()
+                Value::Null
             }
             "projection" => {
                 let (filter, read_model) = (filter(call).unwrap_or_default(), ReadModel::new(call));

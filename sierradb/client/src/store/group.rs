@@ -186,7 +186,7 @@ impl<E> Group<E> {
             }
             Ok(())
         };
-        let waited = self.store.scope.session.limit_wait(timeout, wait).await;
+        let waited = self.store.scope.session.limit_wait(timeout, wait, || true).await;
         waited.map_err(|error| {
             error.waiting_for(current, || {
                 format!(

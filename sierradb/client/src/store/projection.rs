@@ -4,6 +4,7 @@ mod projector;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use sierradb_protocol::reply::ReplyError;
@@ -129,8 +130,11 @@ impl Source {
         timeout: Duration,
     ) -> Result<(), Error> {
         let (started, stream) = (Stopwatch::start(), stream.to_owned());
-        let mut wait = Wait { source: self, started, timeout, stream, failure: None };
-        self.session.limit_wait(timeout, wait.run(target)).await.map_err(|error| {
+        let is_reading_mark = &AtomicBool::new(false);
+        let needs_server = || !is_reading_mark.load(Ordering::Relaxed);
+        let mut wait =
+            Wait { source: self, started, timeout, stream, failure: None, is_reading_mark };
+        self.session.limit_wait(timeout, wait.run(target), needs_server).await.map_err(|error| {
             error.waiting_for(&wait.stream, || match &wait.failure {
                 Some(error) => format!("failed to read the mark of a projection in time: {error}"),
                 None => "the projection has not reached the write in time: check that the server answers, and that the projection runs without errors".to_owned(),
@@ -172,6 +176,7 @@ struct Wait<'a> {
     stream: String,
     /// The error of the last `position`.
     failure: Option<String>,
+    is_reading_mark: &'a AtomicBool,
 }
 
 impl Wait<'_> {
@@ -210,7 +215,9 @@ impl Wait<'_> {
     /// Returns the position of the mark, or `None` if the application has failed to read it.
     async fn read_mark(&mut self) -> Result<Option<Option<Position>>, Error> {
         self.source.session.check_open()?;
+        self.is_reading_mark.store(true, Ordering::Relaxed);
         let mark = (self.source.read_mark)().await;
+        self.is_reading_mark.store(false, Ordering::Relaxed);
         self.failure = mark.as_ref().err().map(|it| it.error.to_string());
         mark.ok().map(|mark| self.source.parse_mark(mark.as_deref())).transpose()
     }

@@ -158,18 +158,21 @@ impl Session {
         stopped
     }
 
-    /// Runs a `wait`, and drops it shortly after its timeout if the server or the application is silent.
+    /// Runs a `wait`, and drops it shortly after its timeout. `needs_server` tells whose silence that was.
     pub(super) async fn limit_wait(
         &self,
         timeout: Duration,
         wait: impl Future<Output = Result<(), Error>>,
+        needs_server: impl FnOnce() -> bool,
     ) -> Result<(), Error> {
         let limit =
             if timeout.is_zero() { WAIT_ONCE_TIME } else { timeout.saturating_add(WAIT_GRACE) };
         let node = self.pool.current_node();
         with_timeout(limit, wait).await.unwrap_or_else(|_| {
             // Short waits end before any probe does, so nothing else would take them off a frozen node.
-            self.pool.fail_over(node);
+            if needs_server() {
+                self.pool.fail_over(node);
+            }
             Err(Error::silent_wait())
         })
     }
