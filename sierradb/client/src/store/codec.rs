@@ -72,7 +72,8 @@ impl<E> ObservedCodec<E> {
         }
         // The codec of a program that only reads may leave `encode` unimplemented.
         let encoded = catch_unwind(AssertUnwindSafe(|| self.inner.encode(data).ok()));
-        let mut written = encoded.ok().flatten().map(|it| it.0).filter(|it| it != name);
+        let written = encoded.ok().flatten().map(|it| types.upgraded(&it.0).to_owned());
+        let mut written = written.filter(|it| it != name);
         let unrelated = written.take_if(|it| !types.families().are_related(name, it));
         let is_first = lock(&self.aliases).insert(name.to_owned(), written.clone()).is_none();
         if is_first && let Some(read_as) = unrelated {

@@ -148,7 +148,7 @@ impl<E> Codec<E> for Upgrades<E> {
         if let Some(old) = &self.repeated {
             return Err(format!("the type {old:?} has two upgrades: remove one").into());
         }
-        let mut types = self.codec.event_types()?;
+        let (inner, mut types) = (self.codec.event_types()?, self.codec.event_types()?);
         for (old, step) in &self.steps {
             let new = &self.chain(old).last().unwrap_or(step).new;
             if self.steps.contains_key(new) {
@@ -161,6 +161,17 @@ impl<E> Codec<E> for Upgrades<E> {
             if types.known.as_ref().is_some_and(|it| !it.contains(&new)) {
                 return Err(format!(
                     "{old:?} is upgraded to the unknown type {new:?}: add that to the enum of events"
+                )
+                .into());
+            }
+            let is_left_behind = |it: &&str| {
+                !self.steps.contains_key(*it) && !inner.families().are_related(it, &new)
+            };
+            if let Some(alias) =
+                inner.families().missing(&[old.clone().into()]).into_iter().find(is_left_behind)
+            {
+                return Err(format!(
+                    "{old:?} has an upgrade, but its other name {alias:?} has none: add one"
                 )
                 .into());
             }
