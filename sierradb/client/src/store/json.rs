@@ -32,12 +32,17 @@ pub struct Json;
 
 impl<E: Serialize + DeserializeOwned> Codec<E> for Json {
     fn encode(&self, data: &E) -> Result<(String, Vec<u8>), BoxError> {
-        let (event_type, payload) = split_variant(&serde_json::to_vec(data)?).ok_or(NOT_AN_ENUM)?;
-        let shape = Shape::of(data)?;
+        let json = serde_json::to_vec(data)?;
+        let (event_type, payload) = split_variant(&json).ok_or(NOT_AN_ENUM)?;
         // An unreadable event would fail every later load of its stream.
-        let decoded = Codec::<E>::decode(self, &event_type, &payload)
-            .map_err(|error| unreadable(&shape, &error))?;
-        check_unchanged(&shape, &decoded.ok_or("its variant cannot be deserialized")?)?;
+        let decoded = match Codec::<E>::decode(self, &event_type, &payload) {
+            Ok(decoded) => decoded.ok_or("its variant cannot be deserialized")?,
+            Err(error) => return Err(unreadable(&Shape::of(data)?, &error)),
+        };
+        // Only `null` stands for several values, so equal JSON without it needs no slower comparison.
+        if str::from_utf8(&json)?.contains("null") || serde_json::to_vec(&decoded)? != json {
+            check_unchanged(&Shape::of(data)?, &decoded)?;
+        }
         Ok((event_type, payload))
     }
 

@@ -27,7 +27,7 @@ pub(super) enum Shape {
     Some(Box<Shape>),
     List(Vec<Shape>),
     /// A key and its value.
-    Entry(Box<[Shape; 2]>),
+    Entry(Box<(Shape, Shape)>),
     /// The fields of a struct, or one variant with its content.
     Named(Vec<(&'static str, Shape)>),
 }
@@ -50,7 +50,7 @@ impl Shape {
         }
         let inner = match (self, other) {
             (Self::Some(left), Self::Some(right)) => left.difference(right),
-            (Self::Entry(left), Self::Entry(right)) => left[1].difference(&right[1]),
+            (Self::Entry(left), Self::Entry(right)) => left.1.difference(&right.1),
             (Self::List(left), Self::List(right)) => {
                 left.iter().zip(right).find_map(|(left, right)| left.difference(right))
             }
@@ -74,7 +74,7 @@ impl Shape {
         match self {
             Self::Float(bits) => (!f64::from_bits(*bits).is_finite()).then(String::new),
             Self::Some(inner) => inner.non_finite(),
-            Self::Entry(entry) => entry.iter().find_map(Self::non_finite),
+            Self::Entry(entry) => entry.1.non_finite(),
             Self::List(items) => items.iter().find_map(Self::non_finite),
             Self::Named(fields) => {
                 fields.iter().find_map(|(name, it)| Some(format!(".{name}{}", it.non_finite()?)))
@@ -86,7 +86,7 @@ impl Shape {
     fn sorted(&self) -> Self {
         match self {
             Self::Some(inner) => Self::Some(Box::new(inner.sorted())),
-            Self::Entry(entry) => Self::Entry(Box::new(entry.each_ref().map(Self::sorted))),
+            Self::Entry(entry) => Self::Entry(Box::new((entry.0.sorted(), entry.1.sorted()))),
             Self::List(items) => {
                 let mut items: Vec<_> = items.iter().map(Self::sorted).collect();
                 items.sort();
@@ -367,7 +367,7 @@ impl ser::SerializeMap for Compound<'_> {
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let key = self.items.pop().unwrap_or(Shape::None);
-        self.items.push(Shape::Entry(Box::new([key, self.recorder.record(value)?])));
+        self.items.push(Shape::Entry(Box::new((key, self.recorder.record(value)?))));
         Ok(())
     }
 
