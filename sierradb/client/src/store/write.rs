@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sierradb_protocol::limits::WRITE_ID_MAX_BYTES;
-use sierradb_protocol::reply::{TaggedBatch, Written, read_positioned};
+use sierradb_protocol::reply::{ReplyError, TaggedBatch, Written, read_positioned};
 use sierradb_protocol::{ExpectedVersion, PartitionId, Position, Value};
 
 use super::error::Error;
@@ -188,7 +188,11 @@ fn is_same_event(
 }
 
 fn parse_receipt(scope: &KeyedSession, id: &str, reply: &Value) -> Result<Receipt, Error> {
-    let (written, position) = (Written::read(reply)?, read_positioned(reply)?);
+    let written = Written::read(reply)?;
+    let position = match read_positioned(reply) {
+        Err(ReplyError::Missing { .. }) => None,
+        position => position?,
+    };
     scope.session.observe_position(position);
     let (mut versions, mut sequences) = (BTreeMap::new(), BTreeMap::new());
     for (event, sequence) in written.events.iter().zip(written.first_partition_sequence..) {
