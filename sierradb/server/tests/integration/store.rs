@@ -1,5 +1,12 @@
 //! Tests the parts of the Rust client's `Store` that the shared scenarios of the client packages do not reach.
 
+mod changes;
+mod logs;
+mod mistakes;
+mod network;
+mod snapshots;
+mod workers;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,7 +18,7 @@ use serde_json::json;
 use sierradb_client::store::ExpectedVersion::Any;
 use sierradb_client::store::{
     BoxError, Codec, Error, GroupOptions, Json, Model, NewEvent, Options, ReadOptions, Selector,
-    Store, TraceContext, WorkerOptions,
+    Start, Store, TraceContext, WorkerOptions,
 };
 use sierradb_client::testing::{Server, ServerOptions};
 use sierradb_client::{ErasureCursor, KeyRule, RetentionRule, blocking};
@@ -82,6 +89,9 @@ async fn transactions_run_in_spawned_tasks_and_handlers() {
         group.wait(&receipt, PATIENCE).await?;
         let (stream, event) = ("b".to_owned(), Shop::Paid(1));
         store.transact(None, async |tx| tx.append(&stream, [event.clone()])).await?;
+        group.seek(Start::Pending, None, None).await?;
+        let view = store.projection(Selector::new().prefix("none"), async || Ok(None));
+        view.wait(&receipt, PATIENCE).await?;
         let version = store.call(["ESVER b"].iter().flat_map(|it| it.split(' '))).await?;
         store.close().await.map(|()| version)
     });
