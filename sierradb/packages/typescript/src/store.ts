@@ -7,7 +7,6 @@ import { erase } from "./erase.js";
 import { Group } from "./group.js";
 import { load } from "./load.js";
 import { read, readAll, type Reader } from "./read.js";
-import { loadTracing } from "./tracing.js";
 import { transact } from "./transact.js";
 import type {
   AnyEvent, AppendOptions, ConnectOptions, Event, Filter, GroupOptions, Loaded, Model, NewEvent, OfType, OneOrMany,
@@ -20,7 +19,6 @@ export async function connect<E extends AnyEvent = AnyEvent>(
   addresses: OneOrMany<string>, options: ConnectOptions<E> = {},
 ): Promise<Store<E>> {
   const client = new Client(addresses, options);
-  await loadTracing();
   try {
     await client.open();
   } catch (error) {

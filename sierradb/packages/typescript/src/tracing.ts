@@ -11,16 +11,7 @@ export interface TraceContext {
   tracestate?: string;
 }
 
-let api: typeof OpenTelemetry | undefined;
-
-/** `connect` calls this, because CommonJS cannot require a module with a top-level await. */
-export async function loadTracing(): Promise<void> {
-  try {
-    api ??= await import("@opentelemetry/api");
-  } catch {
-    // The dependency is optional.
-  }
-}
+const api = loadApi();
 
 export function currentTrace(): TraceContext | undefined {
   const span = api?.trace.getSpanContext(api.context.active());
@@ -60,4 +51,13 @@ export function inHandlerSpan(group: string, events: readonly Event[], handle: (
 export function errorType(error: unknown): string {
   if (!(error instanceof Error)) return typeof error;
   return String((error.name === "Error" ? error.constructor.name : error.name) || "Error");
+}
+
+function loadApi(): typeof OpenTelemetry | undefined {
+  try {
+    // eslint-disable-next-line @typescript-eslint/no-require-imports -- Jest refuses import() by default.
+    return require("@opentelemetry/api");
+  } catch {
+    return undefined; // The dependency is optional.
+  }
 }
