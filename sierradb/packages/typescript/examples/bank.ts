@@ -12,7 +12,7 @@ const account: Model<number, BankEvent> = {
   evolve: (balance, { type, data }) => balance + (type === "Deposited" ? data.amount : -data.amount),
   snapshot: "balance-1",
 };
-const store = await connect<BankEvent>(process.argv.slice(2));
+const store = await connect<BankEvent>(process.argv.slice(2), { events: ["Deposited", "Withdrawn"] });
 
 const transfer = (request: string, source: string, target: string, amount: number) =>
   store.transact(async (tx) => {

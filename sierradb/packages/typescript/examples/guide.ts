@@ -11,7 +11,7 @@ const addresses = [server.address];
     | { type: "OrderPlaced"; data: { total: number } }
     | { type: "OrderShipped"; data: { carrier: string } };
 
-  await using store = await connect<Order>(addresses);
+  await using store = await connect<Order>(addresses, { events: ["OrderPlaced", "OrderShipped"] });
   await store.append("order-7", { type: "OrderPlaced", data: { total: 99 } }, { expect: "empty", id: "place/7" });
   await store.append("order-7", { type: "OrderShipped", data: { carrier: "post" } }, { expect: 0, id: "ship/7" });
   for await (const event of store.read("order-7")) console.log(event.version, event.type);
@@ -42,7 +42,7 @@ type School =
   | { type: "Registered"; data: { name: string } }
   | { type: "Issued"; data: { number: number } };
 
-await using store = await connect<School>(addresses);
+await using store = await connect<School>(addresses, { events: ["Enrolled", "Registered", "Issued"] });
 
 async function enrol(course: number, student: number) {
   const tags = `course:${course}`;

@@ -5,7 +5,6 @@ import { readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { createSecureContext, rootCertificates, type SecureContext } from "node:tls";
 import { domainToASCII } from "node:url";
-import type { RedisClientOptions } from "@redis/client";
 import { check, many } from "./checks.js";
 import { Invalid } from "./errors.js";
 import type { ConnectOptions, OneOrMany } from "./types.js";
@@ -16,7 +15,12 @@ const BAD_ADDRESS =
   "an address is invalid: use host:port or redis[s]://[user:password@]host:port, " +
   "percent-encode the password, and pass several addresses as an array";
 
-export type Address = { name: string } & Pick<RedisClientOptions, "socket" | "username" | "password">;
+export interface Address {
+  name: string;
+  socket: { host: string; port: number } & ({ tls?: undefined } | { tls: true; secureContext?: SecureContext; servername?: string });
+  username?: string;
+  password?: string;
+}
 
 export function parseAddresses(texts: OneOrMany<string>, options: ConnectOptions): Address[] {
   check(texts?.length, "there is no address: pass at least one, such as '127.0.0.1:9090'");

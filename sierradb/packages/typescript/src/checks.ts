@@ -31,6 +31,17 @@ export function checkMilliseconds(name: string, value: unknown): number {
   throw new Invalid(`${name} must be a number of milliseconds, not ${inspect(value)}`);
 }
 
+export function isPosition(value: unknown): boolean {
+  return typeof value === "string" && /^[\da-f]{36}$/.test(value);
+}
+
+/** Returns the timeout of `stop` or `close`. As listeners of an event, they can get an unrelated argument. */
+export function stopTimeout(options: { timeout?: number }): number | undefined {
+  if (!isPlain(options) && typeof options !== "number") return undefined;
+  checkOptions(options, ["timeout"]);
+  return options.timeout === undefined ? undefined : checkMilliseconds("timeout", options.timeout);
+}
+
 export function isCount(value: unknown): value is number {
   return Number.isSafeInteger(value) && (value as number) >= 0;
 }

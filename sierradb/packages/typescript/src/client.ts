@@ -1,17 +1,21 @@
 // Sends requests with retries and failover.
 
-import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { debuglog, types } from "node:util";
 import { parseAddresses, type Address } from "./address.js";
+import { Attempts } from "./attempts.js";
 import { check, checkMilliseconds, checkOptions } from "./checks.js";
-import { completeCodec, type FullCodec } from "./codec.js";
-import { Conflict, DatabaseChanged, Denied, DuplicateId, Invalid, OutcomeUnknown, SierraError, Unavailable } from "./errors.js";
+import {
+  Closed, Conflict, DatabaseChanged, Denied, DuplicateId, Invalid, OutcomeUnknown, SierraError, Unavailable,
+} from "./errors.js";
+import { EventTypes } from "./event-types.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
-import { Pool, Unsupported } from "./pool.js";
+import { Pool, Unsupported, type Loan, type Use } from "./pool.js";
 import { Layout, type LayoutReply, type Target } from "./router.js";
-import type { ConnectOptions, Logger, OneOrMany, Word } from "./types.js";
+import { pause, until } from "./signals.js";
+import type { Codec, ConnectOptions, Logger, OneOrMany, Word } from "./types.js";
+import { Warnings } from "./warnings.js";
 
 export const debug = debuglog("sierradb");
 
@@ -21,7 +25,7 @@ const CONSOLE: Logger = {
   error: (message, cause) => console.error("sierradb: %s:", message, cause),
 };
 
-interface RequestOptions {
+export interface RequestOptions {
   target?: Target;
   writeId?: string;
   /** Retries only until the request has been sent. */
@@ -29,11 +33,11 @@ interface RequestOptions {
   /** How long the server may wait before it replies. */
   block?: number;
   timeout?: number;
-  /** Ends the pauses between attempts, and a blocking request unless it is a worker's. */
+  /** Ends the request at once. */
   signal?: AbortSignal;
-  isWorker?: boolean;
-  /** Keeps the request out of pipelines. */
-  isAlone?: boolean;
+  /** Lets an attempt finish, but ends the retries. A worker's batch must arrive, or its lease expires as a failed try. */
+  stopping?: AbortSignal;
+  use?: Use;
 }
 
 /** A client, and the key of a keyed store. */
@@ -45,10 +49,12 @@ export interface Scope {
 /** The state that a store shares with its keyed stores, readers, groups and workers. */
 export class Client {
   readonly pool: Pool;
-  readonly codec: FullCodec;
+  readonly codec: Codec;
+  readonly types: EventTypes;
   readonly logger: Logger;
+  readonly warnings: Warnings;
   /** The workers whose result has not been reported yet. */
-  readonly workers = new Set<{ stop(): Promise<void> }>();
+  readonly workers = new Set<{ stop(options: { timeout?: number }): Promise<void> }>();
   acceptsWorkers = true;
   position = "";
   isSingle = false;
@@ -58,16 +64,22 @@ export class Client {
 
   constructor(addresses: OneOrMany<string>, options: ConnectOptions) {
     const access = ["username", "password", "caFile", "certificateFile", "keyFile"] as const;
-    checkOptions(options, ["events", "codec", ...access, "databaseId", "timeout", "route", "logger"]);
+    checkOptions(options, ["events", "upgrades", "codec", ...access, "databaseId", "timeout", "route", "logger"]);
     check(typeof (options.route ?? false) === "boolean", "route must be true or false");
     this.#route = options.route;
     this.timeout = checkMilliseconds("timeout", options.timeout ?? limits.TIMEOUT_MS);
     check(this.timeout > 0, "timeout must be more than 0 milliseconds");
     const attemptTimeout = Math.min(Math.ceil(this.timeout / limits.ATTEMPTS_PER_TIMEOUT), limits.TIMER_MAX_MS);
     this.pool = new Pool(parseAddresses(addresses, options), attemptTimeout, options.databaseId?.toLowerCase() ?? "");
-    this.codec = completeCodec(options);
     this.logger = options.logger ?? CONSOLE;
-    setMaxListeners(0, this.#closing.signal);
+    this.warnings = new Warnings(this.logger);
+    this.codec = options.codec ?? {};
+    this.types = new EventTypes(options, this.warnings);
+  }
+
+  /** It aborts with `Closed` once the workers have stopped. */
+  get closing(): AbortSignal {
+    return this.#closing.signal;
   }
 
   async open(): Promise<void> {
@@ -77,11 +89,11 @@ export class Client {
   }
 
   /** Stops the workers before the connections, which their handlers may still need. */
-  async close(): Promise<void> {
+  async close(timeout?: number): Promise<void> {
     this.acceptsWorkers = false;
-    const results = await Promise.allSettled([...this.workers].map((worker) => worker.stop()));
+    const results = await Promise.allSettled([...this.workers].map((worker) => worker.stop({ timeout })));
     this.pool.close();
-    this.#closing.abort();
+    this.#closing.abort(new Closed("the store is closed"));
     for (const result of results) if (result.status === "rejected") throw result.reason;
   }
 
@@ -90,29 +102,20 @@ export class Client {
     if (position && position > this.position) this.position = position;
   }
 
-  async pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
-    this.#checkWanted(signal);
-    await new Promise<void>((resolve) => {
-      const end = (): void => {
-        clearTimeout(timer);
-        unwatch();
-        resolve();
-      };
-      const timer = setTimeout(end, milliseconds);
-      const unwatch = this.#watch(signal, end);
-    });
-    this.#checkWanted(signal);
+  pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
+    return pause(milliseconds, [this.closing, signal]);
   }
 
   /** Sends a request until it gets a final reply. */
   async request<T>(given: readonly Word[], options: RequestOptions = {}): Promise<T> {
-    const { writeId, once, block = 0, timeout = this.timeout, signal, isWorker, isAlone } = options;
+    const { writeId, once, block = 0, timeout = this.timeout, signal, stopping } = options;
     const words = given.map(toText);
     const { router } = this.pool;
     const bucket = router.layout?.bucket(options.target);
     const startedAt = performance.now();
     const deadline = startedAt + timeout;
-    let unsupported: Set<Address | undefined> | undefined;
+    const signals = block ? [this.closing, signal] : signal && [signal];
+    let attempts: Attempts | undefined;
     let mayBeStored = false;
     try {
       for (let attempt = 1; ; attempt++) {
@@ -120,48 +123,43 @@ export class Client {
         router.refresh(attempt === 1 ? startedAt : performance.now());
         let leader;
         if (attempt === 1 && bucket !== undefined) {
-          while (!(leader = router.leader(bucket)) && router.expectsAnswer) await sleep(limits.LAYOUT_WAIT_STEP_MS);
-        }
-        // A retry goes alone, because another request of its pipeline may have caused the failure.
-        const use = isWorker ? "worker" : isAlone || once || block || attempt > 1 ? "alone" : "shared";
-        const loan = this.pool.borrow({ deadline, block, use, leader });
-        let failure, unwatch;
-        try {
-          const link = loan.link ?? (await loan.ready!);
-          if (block) {
-            this.#checkWanted(signal);
-            // A batch that is already on its way must arrive, or its lease expires as a failed try.
-            unwatch = this.#watch(isWorker ? undefined : signal, () => link.expireIn(0));
+          while (!(leader = router.leader(bucket)) && router.expectsAnswer && !signal?.aborted) {
+            await sleep(limits.LAYOUT_WAIT_STEP_MS);
           }
-          return await link.send<T>(words);
+        }
+        signal?.throwIfAborted();
+        // A retry goes alone, because another request of its pipeline may have caused the failure.
+        const use = options.use ?? (block ? "follow" : once || attempt > 1 ? "alone" : "shared");
+        const loan = this.pool.borrow({ deadline, block, use, leader, attempts });
+        let failure;
+        try {
+          const link = loan.link ?? (await (signals ? until(loan.ready!, signals) : loan.ready!));
+          if (block) stopping?.throwIfAborted();
+          const reply = await (signals ? until(link.send<T>(words), signals) : link.send<T>(words));
+          this.pool.probes.record(link);
+          return reply;
         } catch (error) {
-          if (block) this.#checkWanted(signal);
-          if (error instanceof Unsupported) {
-            if ((unsupported ??= new Set()).add(loan.address).size === this.pool.addresses.length) throw error;
-          } else if (error instanceof OutcomeUnknown) {
-            mayBeStored = true;
-          } else if (error instanceof DatabaseChanged || error instanceof Denied || error instanceof Invalid) {
-            if (loan.link || !router.skip(loan.address!)) {
-              if (error instanceof DatabaseChanged) router.failOver(loan.address!, leader);
-              throw error;
-            }
-          } else if (!(error instanceof Unavailable)) {
+          if (signals?.some((each) => each?.aborted && each.reason === error)) {
+            // The reply may still come. Calls with short limits must also get away from a frozen node.
+            if (loan.link) loan.link.isRetired = true;
+            else if (loan.opening?.silence) router.failOver(loan.address!, leader);
             throw error;
           }
+          mayBeStored ||= error instanceof OutcomeUnknown;
+          this.#moveOn(error, loan, leader);
           failure = error;
-          if (loan.address) router.failOver(loan.address, leader);
         } finally {
-          unwatch?.();
           this.pool.giveBack(loan);
         }
-        // If a firewall has dropped the idle connections too, each would cost a third of the timeout.
-        if (loan.link && !failure.code) this.pool.closeIdle();
         if (once && loan.link) throw failure;
-        const { message, code } = failure;
+        (attempts ??= new Attempts(this.pool.addresses)).record(failure, loan);
         const left = deadline - performance.now();
-        if (left <= 0) throw new Unavailable(`the request failed for ${timeout} ms: ${message}`, { code });
-        debug("retrying a request: %s", message);
-        await this.pause(Math.min(left, jitter(backoff(attempt, limits.RETRY_PAUSE_MS))), signal);
+        if (left <= 0) throw attempts.expired(timeout, failure);
+        debug("retrying a request: %s", failure.message);
+        stopping?.throwIfAborted();
+        if (attempts.needsPause) {
+          await pause(Math.min(left, jitter(backoff(attempt, limits.RETRY_PAUSE_MS))), [this.closing, signal, stopping]);
+        }
       }
     } catch (error) {
       if (writeId === undefined || !mayBeStored || refusesEveryAttempt(error)) throw error;
@@ -171,16 +169,29 @@ export class Client {
     }
   }
 
-  #checkWanted(signal: AbortSignal | undefined): void {
-    this.pool.checkOpen();
-    signal?.throwIfAborted();
-  }
-
-  /** Calls `end` when the store closes or the signal aborts, until the returned function is called. */
-  #watch(signal: AbortSignal | undefined, end: () => void): () => void {
-    const signals = [this.#closing.signal, signal];
-    for (const each of signals) each?.addEventListener("abort", end);
-    return () => signals.forEach((each) => each?.removeEventListener("abort", end));
+  /** Leaves the node of a failed attempt, or throws an error that another node would repeat. */
+  #moveOn(error: unknown, { address, link, alternative }: Loan, leader: Address | undefined): asserts error is SierraError {
+    const { router, probes } = this.pool;
+    if (link && error instanceof SierraError && error.code) probes.record(link);
+    if (error instanceof Denied && !link) {
+      router.skip(address!);
+    } else if (error instanceof DatabaseChanged || (error instanceof Invalid && !(error instanceof Unsupported))) {
+      if (link || !router.skip(address!)) {
+        if (error instanceof DatabaseChanged) router.failOver(address!, leader);
+        throw error;
+      }
+    } else if (!(error instanceof Unavailable || error instanceof OutcomeUnknown || error instanceof Unsupported)) {
+      throw error;
+    }
+    if (!address) return;
+    router.failOver(address, leader, alternative);
+    if (link) link.isRetired = true;
+    // The connections to other nodes include those of the probes that have just answered.
+    if (alternative) this.pool.closeIdle((idle) => idle.peer === link!.peer);
+    // Behind a load balancer, only a new connection can reach another node.
+    else if (error.code) this.pool.closeIdle((idle) => idle.address === address);
+    // If a firewall has dropped the idle connections too, each would cost a third of the timeout.
+    else if (link) this.pool.closeIdle();
   }
 }
 

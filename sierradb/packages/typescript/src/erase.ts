@@ -13,7 +13,7 @@ export async function erase({ client, key }: Scope, stream: string, options: { r
   const snapshots = SNAPSHOT_PREFIX + checkName("a stream's name", stream);
   const rest = [...keyWords(key), ...(options.reason === undefined ? [] : ["REASON", options.reason])];
   const send = (name: string): Promise<Reply> =>
-    client.request(["EERASE", "STREAM", name, ...rest], { target: key ?? name, block: ERASE_MS });
+    client.request(["EERASE", "STREAM", name, ...rest], { target: key ?? name, block: ERASE_MS, use: "wait" });
   for (let deadline; ; await client.pause(POLL_MS)) {
     // The events go first, so that later loads cannot save another snapshot of them.
     const replies = [await send(stream)];

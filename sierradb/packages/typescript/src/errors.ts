@@ -1,5 +1,6 @@
 // The errors of the package.
 
+import { types } from "node:util";
 import type { Expect, Version } from "./types.js";
 
 /** The base class of all errors. */
@@ -79,7 +80,7 @@ export class Parked extends SierraError<{ stream: string }> {
   declare readonly stream: string;
 }
 
-/** The group has not handled the write's events of `stream` in time. */
+/** The group or projection has not handled the write's events of `stream` in time. */
 export class WaitTimeout extends SierraError<{ stream: string }> {
   override readonly name = "WaitTimeout";
   declare readonly stream: string;
@@ -88,4 +89,10 @@ export class WaitTimeout extends SierraError<{ stream: string }> {
 /** A handler throws this to park its event's stream. The server stores the message as the reason. */
 export class Park extends Error {
   override readonly name = "Park";
+}
+
+/** Describes an error without its message, which can contain personal data. */
+export function errorType(error: unknown): string {
+  if (!(error instanceof Error || types.isNativeError(error))) return typeof error;
+  return String((error.name === "Error" ? error.constructor.name : error.name) || "Error");
 }

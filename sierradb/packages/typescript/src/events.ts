@@ -1,15 +1,15 @@
 // Converts events to their form in requests, and from their forms in replies.
 
 import { check, checkName, isPlain, many } from "./checks.js";
-import { fromJson, toJson, type FullCodec } from "./codec.js";
 import { Invalid } from "./errors.js";
+import { isNotice, type EventTypes } from "./event-types.js";
+import { fromJson, toJson, type Doubt } from "./json.js";
 import type { Text } from "./link.js";
 import type { TraceContext } from "./tracing.js";
 import type { Event, NewEvent, OneOrMany } from "./types.js";
 
 export const SNAPSHOT_PREFIX = "snapshot-";
 export const SNAPSHOT_TYPE = "Snapshot";
-const NOTICE_TYPE = "sierradb.erased";
 
 const NAMES = [
   "stream_id", "event_name", "stream_version", "partition_sequence", "partition_id",
@@ -40,7 +40,7 @@ export interface Encoded {
   tags: string[];
 }
 
-export function encode(codec: FullCodec, stream: string, events: OneOrMany<NewEvent>, trace?: TraceContext): Encoded[] {
+export function encode(types: EventTypes, stream: string, events: OneOrMany<NewEvent>, trace?: TraceContext): Encoded[] {
   checkName("a stream's name", stream);
   return many(events).map((event) => {
     const type = checkName("an event's type", event?.type);
@@ -49,43 +49,43 @@ export function encode(codec: FullCodec, stream: string, events: OneOrMany<NewEv
       const own = event.metadata;
       check(!own || isPlain(own), "its metadata must be a plain object");
       const entries = trace && own?.traceparent === undefined ? { ...own, ...trace } : own;
-      const metadata = entries ? toJson(entries) : "";
-      return { stream, type, payload: codec.encode(type, event.data), metadata: metadata === "{}" ? "" : metadata, tags };
+      const metadata = entries ? toJson("metadata", entries, types.doubtOnWrite(type)) : "";
+      return { stream, type, payload: types.encode(type, event.data), metadata: metadata === "{}" ? "" : metadata, tags };
     } catch (cause) {
       throw new Invalid(`failed to encode an event of type ${type}: ${messageOf(cause)}`, { cause });
     }
   });
 }
 
-export function decodeData(codec: FullCodec, stream: string, version: number, type: string, payload: Buffer): unknown {
+export function decodeData(types: EventTypes, stream: string, version: number, type: string, payload: Buffer): unknown {
   try {
-    return codec.decode(type, payload);
+    return types.decode(stream, type, payload);
   } catch (cause) {
     const problem = `failed to decode version ${version} of stream '${stream}' (${messageOf(cause)})`;
-    throw new Invalid(`${problem}: convert it in a codec, or leave its type out of \`events\` of connect`, { cause });
+    throw new Invalid(`${problem}: convert it with an upgrade or a codec, or leave its type out of \`events\` of connect`, { cause });
   }
 }
 
-export function decodeMetadata(bytes: Buffer | null): Record<string, unknown> {
+export function decodeMetadata(bytes: Buffer | null, doubt?: Doubt): Record<string, unknown> {
   try {
-    const metadata = bytes?.length && fromJson(bytes);
+    const metadata = bytes?.length && fromJson("metadata", bytes, doubt);
     return isPlain(metadata) ? (metadata as Record<string, unknown>) : {};
   } catch {
     return {}; // Other clients can store any bytes.
   }
 }
 
-export function decodeRow(codec: FullCodec, row: Row): Event {
+export function decodeRow(types: EventTypes, row: Row): Event {
   const [streamId, name, version, sequence, partition, id, time, metadata, payload, tags] = row;
   const stream = streamId.toString();
   const type = name.toString();
-  // Permissions protect only the streams of notices. Any writer can use their type.
-  const ids = type === NOTICE_TYPE && stream.startsWith(`${NOTICE_TYPE}.`) && decodeMetadata(payload).event_ids;
+  const hasIds = isNotice(stream, type);
+  const ids = hasIds && decodeMetadata(payload).event_ids;
   return {
-    type,
-    data: payload ? decodeData(codec, stream, version, type, payload) : undefined,
+    type: hasIds ? type : types.newest(type),
+    data: payload ? decodeData(types, stream, version, type, payload) : undefined,
     tags: tags?.map(String) ?? [],
-    metadata: decodeMetadata(metadata),
+    metadata: decodeMetadata(metadata, types.doubtOnRead(type)),
     id: id.toString(),
     stream,
     version,
@@ -98,11 +98,15 @@ export function decodeRow(codec: FullCodec, row: Row): Event {
 }
 
 /** Decodes the events of a command that has no `FIELDS`, and leaves out snapshots. */
-export function decodeMaps(codec: FullCodec, maps: readonly EventMap[]): Event[] {
+export function decodeMaps(types: EventTypes, maps: readonly EventMap[]): Event[] {
   return maps.flatMap((map) => {
-    const row = NAMES.map((name) => (name === "payload" && map.erased ? null : map[name])) as Row;
-    return isSnapshot(row) ? [] : Object.assign(decodeRow(codec, row), map.position && { position: `${map.position}` });
+    const row = toRow(map);
+    return isSnapshot(row) ? [] : Object.assign(decodeRow(types, row), map.position && { position: `${map.position}` });
   });
+}
+
+export function toRow(map: EventMap): Row {
+  return NAMES.map((name) => (name === "payload" && map.erased ? null : map[name])) as Row;
 }
 
 export function isSnapshot([stream, type]: Row): boolean {

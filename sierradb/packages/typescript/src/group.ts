@@ -1,22 +1,25 @@
 // Creates, inspects and changes consumer groups.
 
-import { check, checkMilliseconds, checkName, checkOptions, isCount, isPlain } from "./checks.js";
+import { check, checkMilliseconds, checkName, checkOptions, isCount, isPlain, isPosition } from "./checks.js";
 import type { Client } from "./client.js";
 import { Denied, Invalid, NotFound, Parked, WaitTimeout } from "./errors.js";
-import { FILTER, filterWords } from "./filter.js";
+import { alternatives, FILTER, filterWords, missingType } from "./filter.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
 import type {
-  AnyEvent, DeliveredEvent, Filter, GroupInfo, GroupOptions, GroupSettings, ParkedStream, Receipt, Start, Word,
-  WorkerOptions,
+  AnyEvent, DeliveredEvent, Filter, GroupInfo, GroupOptions, GroupSettings, HandlerContext, ParkedStream, Receipt,
+  Start, Word, WorkerOptions,
 } from "./types.js";
-import { Worker } from "./worker.js";
+import { Wait } from "./wait.js";
+import { startWorker, type Worker } from "./worker.js";
 
 const SETTINGS = ["lease", "tries", "delay", "revisit"] as const;
+const WIDEN = 'open the group by its name alone, and call seek("pending", <the same filter>) once';
 
 type PartitionReply = Record<"partition" | "next" | "lag" | "tries" | "parked" | "resumes_in", number> &
   Record<"consumer" | "last_error", Text | null>;
-type InfoReply = Omit<GroupInfo, "tries" | "partitions"> & { max_tries: number | null; partitions: PartitionReply[] };
+type InfoReply = Omit<GroupInfo, "tries" | "partitions"> &
+  { max_tries: number | null; filter: Text[]; partitions: PartitionReply[] };
 type ParkedReply = Record<"stream_version" | "partition" | "partition_sequence", number> &
   { stream_id: Text; reason: Text | null; retrying: boolean };
 
@@ -35,10 +38,14 @@ export class Group<E extends AnyEvent = AnyEvent> {
     checkOptions(options, [...FILTER, ...SETTINGS, "start", "lanes"]);
     const group = new Group<E>(client, name);
     const settings = settingWords({ ...options, tries: options.tries ?? undefined, revisit: options.revisit ?? undefined });
-    const words = [...startWords(options.start ?? "earliest"), ...settings, ...filterWords(options)];
+    const words = [...startWords(options.start ?? "earliest"), ...settings, ...filterWords(client.types, options)];
     if (Object.values(options).every((value) => value === undefined)) {
       try {
-        await group.info();
+        const missing = missingType(client.types, (await group.#send<InfoReply>("INFO")).filter.map(String));
+        if (missing) {
+          const problem = `the filter of group '${name}' lacks the type ${missing}, which \`upgrades\` joins to one that it has`;
+          client.warnings.once("family", name, problem, 'call seek("pending", <the same filter>) once to widen it');
+        }
         return group;
       } catch (error) {
         if (!(error instanceof NotFound)) throw error;
@@ -49,7 +56,12 @@ export class Group<E extends AnyEvent = AnyEvent> {
       return group;
     } catch (error) {
       if (error instanceof Invalid && error.message.includes("exists with other arguments")) {
-        const hint = "In this package, call group.update for settings, or group.seek for the filter, start or lanes";
+        // Servers before 0.8.0 do not say what differs.
+        const isWidened = !/differs in (?!.*\b(NAME|OR)\b)/.test(error.message) &&
+          alternatives(client.types, options).some(({ type }) => type.some((each) => client.types.family(each).length > 1));
+        const hint = isWidened
+          ? `With \`upgrades\`, a filter has both the old and the new types. To widen the existing one, ${WIDEN}`
+          : "In this package, call group.update for settings, or group.seek for the filter, start or lanes";
         throw new Invalid(`${error.message}. ${hint}`, { code: error.code });
       }
       if (!(error instanceof Denied)) throw error;
@@ -59,23 +71,30 @@ export class Group<E extends AnyEvent = AnyEvent> {
   }
 
   /** Calls `handler` for each event in the background, and again later if it throws or its promise rejects. */
-  start(handler: (event: DeliveredEvent<E>) => unknown, options: WorkerOptions = {}): Worker {
-    return new Worker({ client: this.#client, group: this.name, handler, inBatches: false }, options);
+  start(handler: (event: DeliveredEvent<E>, context: HandlerContext) => unknown, options: WorkerOptions = {}): Worker {
+    return startWorker({ client: this.#client, group: this.name, handler, inBatches: false }, options);
   }
 
   /** Calls `handler` with whole transactions. The group must not have tries or lanes. */
-  startBatches(handler: (events: DeliveredEvent<E>[]) => unknown, options: WorkerOptions = {}): Worker {
-    return new Worker({ client: this.#client, group: this.name, handler, inBatches: true }, options);
+  startBatches(handler: (events: DeliveredEvent<E>[], context: HandlerContext) => unknown, options: WorkerOptions = {}): Worker {
+    return startWorker({ client: this.#client, group: this.name, handler, inBatches: true }, options);
   }
 
   /** Waits until the group has handled a write, or throws `Parked`, or after `timeout` milliseconds `WaitTimeout`. */
   async wait(receipt: Receipt, options: { timeout?: number } = {}): Promise<void> {
-    checkOptions(options, ["timeout"]);
+    const wait = new Wait(this.#client, options);
     check(isPlain(receipt?.sequences), "wait needs a receipt: await the write, and pass its result");
-    const deadline = performance.now() + checkMilliseconds("timeout", options.timeout ?? limits.TIMEOUT_MS);
-    for (const [stream, sequence] of Object.entries(receipt.sequences)) {
-      await this.#waitFor(stream, receipt.partition!, sequence, deadline);
-    }
+    let stream = "";
+    const hasHandled = async (): Promise<boolean> => {
+      for (stream of Object.keys(receipt.sequences)) {
+        if (!(await this.#waitFor(wait, stream, receipt.partition!, receipt.sequences[stream]!))) return false;
+      }
+      return true;
+    };
+    await wait.run(hasHandled, () => {
+      const problem = `group '${this.name}' has not handled the write to stream '${stream}' in time`;
+      return new WaitTimeout(`${problem}: check that its workers run, and see info() for their last error`, { stream });
+    });
   }
 
   /** Returns the group's progress and settings. */
@@ -103,24 +122,32 @@ export class Group<E extends AnyEvent = AnyEvent> {
     await this.#send("UPDATE", ...settingWords(settings), ...(paused === undefined ? [] : ["PAUSED", paused ? "YES" : "NO"]));
   }
 
-  /** Moves the group. A filter replaces the old one, and `{ anyOf: [{}] }` removes it. */
-  async seek(to: Start | "current", options: Filter & { lanes?: number } = {}): Promise<void> {
+  /**
+   * Moves the group. "current" keeps its positions, and "pending" goes back from there to the oldest parked events.
+   * A filter replaces the old one, and `{ anyOf: [{}] }` removes it.
+   */
+  async seek(to: Start | "current" | "pending", options: Filter & { lanes?: number } = {}): Promise<void> {
     checkOptions(options, [...FILTER, "lanes"]);
-    const filter = filterWords(options);
+    const filter = filterWords(this.#client.types, options);
     if (options.anyOf && !filter.length) filter.push("ALL");
-    await this.#send("SEEK", ...startWords(to), ...settingWords(options), ...filter);
+    const rest = [...settingWords(options), ...filter];
+    for (let attempt = 1; ; attempt++) {
+      try {
+        await this.#send("SEEK", ...startWords(to === "pending" ? await this.#pending() : to), ...rest);
+        return;
+      } catch (error) {
+        if (!(error instanceof Invalid && error.message.includes("has parked streams"))) throw error;
+        if (to === "current") {
+          throw new Invalid(`${error.message}. In this package, seek("pending") delivers them again`, { code: error.code });
+        }
+        if (to !== "pending" || attempt === limits.SEEK_ATTEMPTS_MAX) throw error;
+      }
+    }
   }
 
   /** Returns up to 10,000 parked streams. */
   async parked(): Promise<ParkedStream[]> {
-    return (await this.#send<ParkedReply[]>("PARKED")).map((each) => ({
-      stream: each.stream_id.toString(),
-      version: each.stream_version,
-      partition: each.partition,
-      sequence: each.partition_sequence,
-      reason: each.reason?.toString() ?? "",
-      retrying: each.retrying,
-    }));
+    return (await this.#send<ParkedReply[]>("PARKED")).map(toParkedStream);
   }
 
   /** Retries all parked streams, or one from the version `start`. Returns their number. */
@@ -142,23 +169,31 @@ export class Group<E extends AnyEvent = AnyEvent> {
     return count;
   }
 
-  async #waitFor(stream: string, partition: number, sequence: number, deadline: number): Promise<void> {
+  async #waitFor(wait: Wait, stream: string, partition: number, sequence: number): Promise<boolean> {
     for (;;) {
-      const timeout = Math.max(0, Math.ceil(deadline - performance.now()));
-      const block = Math.min(timeout, limits.BLOCK_MS);
-      const words = ["EGROUP", "WAIT", this.name, partition, sequence, block];
-      if (await this.#client.request(words, { target: partition, block, timeout })) return;
-      const parked = (await this.parked()).find((each) => each.partition === partition && each.stream === stream);
+      const block = Math.min(wait.timeLeft, limits.BLOCK_MS);
+      if (await wait.request(["EGROUP", "WAIT", this.name, partition, sequence, block], { target: partition, block })) return true;
+      const all = (await wait.request<ParkedReply[]>(["EGROUP", "PARKED", this.name])).map(toParkedStream);
+      const parked = all.find((each) => each.partition === partition && each.stream === stream);
       if (parked && parked.sequence <= sequence && !parked.retrying) {
         const problem = `group '${this.name}' has parked stream '${stream}' (${parked.reason})`;
         throw new Parked(`${problem}: fix the cause, and then call retry unless the group has revisit`, { stream });
       }
-      if (performance.now() >= deadline) {
-        const problem = `group '${this.name}' has not handled the write to stream '${stream}' in time`;
-        throw new WaitTimeout(`${problem}: check that its workers run, and see info() for their last error`, { stream });
-      }
-      await this.#client.pause(limits.TICK_MS);
+      if (!wait.timeLeft) return false;
+      await wait.pause(limits.TICK_MS);
     }
+  }
+
+  /** Returns the start that loses no parked event. INFO comes first, because a later position could have passed one. */
+  async #pending(): Promise<Start | "current"> {
+    const positions = new Map((await this.info()).partitions.map(({ partition, next }) => [partition, next]));
+    const parked = await this.parked();
+    check(parked.length < limits.PARKED_MAX, `group '${this.name}' has too many parked streams to list: call retry first`);
+    const start: Record<number, number> = {};
+    for (const { partition, sequence } of parked) {
+      start[partition] = Math.min(sequence, start[partition] ?? positions.get(partition) ?? sequence);
+    }
+    return parked.length ? start : "current";
   }
 
   #send<T>(subcommand: string, ...words: Word[]): Promise<T> {
@@ -166,11 +201,22 @@ export class Group<E extends AnyEvent = AnyEvent> {
   }
 }
 
+function toParkedStream(reply: ParkedReply): ParkedStream {
+  return {
+    stream: reply.stream_id.toString(),
+    version: reply.stream_version,
+    partition: reply.partition,
+    sequence: reply.partition_sequence,
+    reason: reply.reason?.toString() ?? "",
+    retrying: reply.retrying,
+  };
+}
+
 function startWords(start: Start | "current"): Word[] {
   if (start === "earliest") return ["FROM", 0];
   if (start === "latest" || start === "current") return ["FROM", start.toUpperCase()];
   if (start instanceof Date && !Number.isNaN(start.getTime())) return ["FROM", "TIME", Math.max(0, start.getTime())];
-  if (typeof start === "string" && /^[\da-f]{36}$/.test(start)) return ["FROM", "AFTER", start];
+  if (typeof start === "string" && isPosition(start)) return ["FROM", "AFTER", start];
   const starts = "'earliest', 'latest', a valid Date, the position of an event or an object that maps partitions to sequences";
   check(isPlain(start), `the start is invalid: use ${starts}`);
   return ["FROM", "MAP", ...Object.entries(start).map(([partition, next]) => `${partition}=${next}`)];

@@ -1,9 +1,11 @@
 // One connection of node-redis, and the translation of its errors.
 
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import { Socket } from "node:net";
 import { createClient, ErrorReply, RESP_TYPES } from "@redis/client";
 import type { Address } from "./address.js";
 import { Conflict, Denied, DuplicateId, Invalid, NotFound, OutcomeUnknown, Unavailable } from "./errors.js";
-import { TIMER_MAX_MS } from "./limits.js";
+import { BLOCKED_LOOP_MS, KEEP_ALIVE_MS, SILENCE_STEP_MS } from "./limits.js";
 import type { Expect, Version } from "./types.js";
 
 const WRONG_VERSION = /^current stream version is (\w+) but expected (\w+) for partition key \S+ and stream id (.*)/s;
@@ -14,21 +16,38 @@ const REFUSED_CERTIFICATE = /CERT|UNABLE_TO_VERIFY|UNKNOWN_CA|INVALID_CA|INVALID
 /** A string in a reply. Bulk strings are buffers, because payloads can have any bytes. */
 export type Text = string | Buffer;
 
+/** Learns for how many milliseconds a connection has been silent, and since when that was observed without a gap. */
+export type Watcher = (silence: number, observedSince: number) => void;
+
+/** One of the two sides has refused the other's certificate. */
+export class CertificateRefused extends Denied {}
+
 export class Link {
+  /** The `peer_id` of the node. */
+  peer = "";
+  /** For how many milliseconds the current use has seen no traffic. */
+  silence = 0;
+  /** Whether the connection was closed for its silence. */
+  wasSilent = false;
+  /** Whether the connection is closed once its requests have ended. */
+  isRetired = false;
   readonly #redis;
   // node-redis does not destroy a socket that is still connecting, which would keep the process alive.
   readonly #closing = new AbortController();
+  /** The TCP socket, also with TLS. Only it shows the progress of a large request or reply. */
+  #socket?: Socket & { _handle?: { writeQueueSize?: number } | null };
   #timer?: NodeJS.Timeout;
   #closedBecause?: string;
 
-  constructor(readonly address: Address, connectTimeout: number) {
+  constructor(readonly address: Address) {
+    if (address.socket.tls) this.#socket = new Socket({ signal: this.#closing.signal }).on("error", () => {});
     // A silent reconnect would skip the check of the database id.
-    const socket = { ...address.socket, connectTimeout, reconnectStrategy: false, signal: this.#closing.signal } as const;
+    const options = { socket: this.#socket, connectTimeout: 0, reconnectStrategy: false, signal: this.#closing.signal } as const;
     this.#redis = createClient({
       RESP: 3,
       username: address.username,
       password: address.password,
-      socket,
+      socket: { ...address.socket, ...options },
       disableOfflineQueue: true,
       // These two would send commands that a limited user is denied.
       disableClientInfo: true,
@@ -45,11 +64,14 @@ export class Link {
 
   async open(): Promise<Record<string, Text>> {
     try {
-      await this.#redis.connect();
-      return await this.#redis.sendCommand(["HELLO", "3"]);
+      await this.#connect();
+      const hello = await this.#redis.sendCommand<Record<string, Text>>(["HELLO", "3"]);
+      this.peer = `${hello.peer_id}`;
+      return hello;
     } catch (error) {
       if (REFUSED_CERTIFICATE.test((error as NodeJS.ErrnoException).code ?? "")) {
-        throw new Denied(`a certificate was refused (${error}): check caFile, certificateFile and the host name`);
+        const problem = `a certificate was refused at ${this.address.name} (${error})`;
+        throw new CertificateRefused(`${problem}: check caFile, certificateFile and the host name`);
       }
       throw error instanceof ErrorReply ? fromReply(error.message) : new Unavailable(this.#describe(error));
     }
@@ -63,21 +85,60 @@ export class Link {
     });
   }
 
-  /** Closes the connection after this time, which fails its requests. It replaces an earlier limit. */
-  expireIn(milliseconds: number): void {
-    this.keep();
-    this.#timer = setTimeout(() => this.close("timeout"), Math.min(milliseconds, TIMER_MAX_MS));
+  /** Closes the connection after this much silence in both directions. It replaces an earlier limit. */
+  watch(limit: number, watcher?: Watcher): void {
+    this.unwatch();
+    this.silence = 0;
+    const step = Math.min(SILENCE_STEP_MS, limit);
+    let received = this.#socket?.bytesRead ?? 0;
+    let unsent = 0;
+    let checkedAt = performance.now();
+    let observedSince = checkedAt;
+    this.#timer = setInterval(() => {
+      const now = performance.now();
+      // Timers run before sockets are read, so a reply may be waiting behind a blocked event loop.
+      const isBlocked = now - checkedAt > BLOCKED_LOOP_MS;
+      this.silence += isBlocked ? Math.min(step, limit / 2) : now - checkedAt;
+      checkedAt = now;
+      // Node.js has no public count of the bytes that the kernel has yet to accept.
+      const [bytesRead, queued] = [this.#socket?.bytesRead ?? 0, this.#socket?._handle?.writeQueueSize ?? 0];
+      if (bytesRead !== received || queued !== unsent) [received, unsent, this.silence] = [bytesRead, queued, 0];
+      if (isBlocked || !this.silence) observedSince = now;
+      if (this.silence >= limit) this.giveUp("timeout");
+      else watcher?.(this.silence, observedSince);
+    }, step);
   }
 
-  keep(): void {
-    clearTimeout(this.#timer);
+  unwatch(): void {
+    clearInterval(this.#timer);
+  }
+
+  /** Closes a connection that is silent, which fails its requests. */
+  giveUp(reason: string): void {
+    this.wasSilent = true;
+    this.close(reason);
   }
 
   close(reason?: string): void {
     this.#closedBecause ??= reason;
-    this.keep();
+    this.unwatch();
     this.#redis.destroy();
     this.#closing.abort();
+  }
+
+  /** node-redis hides its socket, and accepts another one only for TLS. Node.js announces a plain one. */
+  #connect(): Promise<unknown> {
+    if (this.#socket) {
+      this.#socket.setNoDelay().setKeepAlive(true, KEEP_ALIVE_MS).connect(this.address.socket.port, this.address.socket.host);
+      return this.#redis.connect();
+    }
+    const remember = (message: unknown): unknown => (this.#socket = (message as { socket: Socket }).socket);
+    subscribe("net.client.socket", remember);
+    try {
+      return this.#redis.connect();
+    } finally {
+      unsubscribe("net.client.socket", remember);
+    }
   }
 
   #describe(error: unknown): string {

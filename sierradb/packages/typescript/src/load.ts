@@ -1,47 +1,49 @@
-// Computes the state of a stream, and reads and saves its snapshots.
+// Computes the state of a stream from its newest snapshot and the later events.
 //
 // A snapshot is used only if the stream has its event id at its version, or is trimmed exactly up to
 // and including that event.
 
 import { check, checkName } from "./checks.js";
-import { debug, keyWords, type Scope } from "./client.js";
-import { Conflict, Denied, Invalid, Removed } from "./errors.js";
-import { decodeData, SNAPSHOT_PREFIX, SNAPSHOT_TYPE, type Page } from "./events.js";
+import { keyWords, type Scope } from "./client.js";
+import { Invalid, Removed } from "./errors.js";
+import { decodeData, type Page } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
-import type { AnyEvent, Loaded, Model, Version } from "./types.js";
-import { write, writeId } from "./write.js";
+import { Snapshots, type Snapshot } from "./snapshots.js";
+import type { AnyEvent, Loaded, Model } from "./types.js";
 
 // Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
 const FIELDS = ["FIELDS", "2", "event_name", "payload"];
 const FIELDS_WITH_ID = ["FIELDS", "3", "event_name", "payload", "event_id"];
-const SNAPSHOT_FIELDS = ["FIELDS", "4", "stream_version", "event_name", "metadata", "payload"];
 const IF_REMOVED = "catch Removed and treat the entity as deleted, or use read to get the remaining events";
-
-interface Snapshot<S> {
-  state: S;
-  version: number;
-  eventId?: string;
-}
-
-/** The stream that holds the snapshots of another one. */
-interface Snapshots<S> {
-  stream: string;
-  schema: string;
-  version: Version;
-  newest?: Snapshot<S>;
-}
 
 export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
   checkName("a stream's name", stream);
   const isModel = typeof model?.initial === "function" && typeof model.evolve === "function";
   check(isModel, "a model needs the functions initial and evolve");
-  const schema = model.snapshot;
-  const snapshots = schema === undefined ? undefined : await readSnapshots<S>(scope, SNAPSHOT_PREFIX + stream, schema);
-  let start = snapshots?.newest;
+  check(model.erased === undefined || typeof model.erased === "function", "erased of a model must be a function");
+  const { types, warnings } = scope.client;
+  if (!types.detectsUnknown) {
+    const problem = "a load passes events of every type to evolve, even those that it does not know";
+    warnings.once("events", "", problem, "list the known types in `events` of connect, so that another one fails the load");
+  }
+  const name = model.snapshot;
+  const snapshots = name === undefined ? undefined : await Snapshots.open<S>(scope, stream, name, model.erased !== undefined);
+  const newest = snapshots?.newest;
+  const isOutdated = newest && newest.schema !== snapshots.schema;
+  let start = isOutdated ? undefined : newest;
   let end;
-  while (!(end = await replay(scope, model, stream, start))) start = undefined;
-  if (snapshots && end.version - (start?.version ?? -1) >= limits.SNAPSHOT_INTERVAL) await save(scope, snapshots, end);
+  try {
+    while (!(end = await replay(scope, model, stream, start))) start = undefined;
+  } catch (error) {
+    // Only the outdated snapshot still has the effect of the trimmed events.
+    if (!(isOutdated && error instanceof Removed && (end = await replay(scope, model, stream, newest)))) throw error;
+    start = newest;
+    snapshots.schema = newest.schema;
+    const problem = `stream '${stream}' is trimmed, so the model '${name}' uses a snapshot from before an erasure`;
+    warnings.once("outdated", name!, problem, "its state can hold erased data. Erase the whole stream if that matters");
+  }
+  if (snapshots && end.version - (start?.version ?? -1) >= limits.SNAPSHOT_INTERVAL) await snapshots.save(end);
   return { state: end.state, version: end.version < 0 ? "empty" : end.version };
 }
 
@@ -61,59 +63,29 @@ async function replay<S, E extends AnyEvent>(
     }
     if (start && !trimmed) {
       const [, payload, id] = events.shift() ?? [];
-      if (!payload || `${id}` !== eventId) return undefined;
+      // With `erased`, the snapshot's schema says whether it is older than the erasure.
+      if (!(payload || model.erased) || `${id}` !== eventId) return undefined;
     }
     for (const [name, payload, id] of events) {
       version++;
-      if (!payload) throw new Removed(`version ${version} of stream '${stream}' is erased: ${IF_REMOVED}`, { stream });
-      const type = name.toString();
-      const data = decodeData(client.codec, stream, version, type, payload);
+      eventId = id?.toString();
+      const stored = name.toString();
+      const type = client.types.newest(stored);
+      if (!payload) {
+        if (!model.erased) {
+          const problem = `version ${version} of stream '${stream}' is erased`;
+          throw new Removed(`${problem}: give the model a function \`erased\`, or ${IF_REMOVED}`, { stream });
+        }
+        state = model.erased(state, type);
+        continue;
+      }
+      const data = decodeData(client.types, stream, version, stored, payload);
       if (data === undefined) {
         const problem = `version ${version} of stream '${stream}' has the unknown type '${type}'`;
         throw new Invalid(`${problem}: add it to \`events\` of connect, or to the codec`);
       }
       state = model.evolve(state, { type, data } as E);
-      eventId = id?.toString();
     }
     if (!has_more) return { state, version, eventId };
-  }
-}
-
-/** Returns undefined if the stream cannot be used. */
-async function readSnapshots<S>({ client, key }: Scope, stream: string, schema: string): Promise<Snapshots<S> | undefined> {
-  if (Buffer.byteLength(stream) > limits.STREAM_BYTES_MAX) return undefined;
-  let page: Page<[number, Text, Buffer | null, Buffer | null]>;
-  try {
-    const words = ["ESCAN", stream, "+", "-", ...keyWords(key), "COUNT", "1", ...SNAPSHOT_FIELDS];
-    page = await client.request(words, { target: key ?? stream });
-  } catch (error) {
-    if (!(error instanceof Denied)) throw error;
-    debug("loading without a snapshot: %s", error.message);
-    return undefined;
-  }
-  if (!page.events[0]) return { stream, schema, version: page.trimmed ? page.trimmed - 1 : "empty" };
-  const [version, type, metadata, payload] = page.events[0];
-  const [, covered, eventId, storedSchema] = /^(\d{1,15}) (\S+) (.*)/s.exec(`${metadata}`) ?? [];
-  let newest;
-  if (payload && `${type}` === SNAPSHOT_TYPE && storedSchema === schema) {
-    try {
-      const state = client.codec.decodeState(schema, payload) as S | undefined;
-      if (state !== undefined) newest = { state, version: Number(covered), eventId };
-    } catch (error) {
-      client.logger.warn(`failed to decode the snapshot in stream '${stream}'`, error);
-    }
-  }
-  return { stream, schema, version, newest };
-}
-
-async function save<S>(scope: Scope, { stream, schema, version }: Snapshots<S>, end: Snapshot<S>): Promise<void> {
-  try {
-    const payload = scope.client.codec.encodeState(schema, end.state);
-    const event = { stream, type: SNAPSHOT_TYPE, payload, metadata: `${end.version} ${end.eventId} ${schema}`, tags: [] };
-    await write(scope, { id: writeId(), expected: new Map([[stream, version]]), events: [event], timeout: 0 });
-  } catch (error) {
-    // It is normal that another load is faster, or that the user may only read.
-    if (error instanceof Conflict || error instanceof Denied) debug("failed to save a snapshot: %s", error.message);
-    else scope.client.logger.warn(`failed to save a snapshot in stream '${stream}'`, error);
   }
 }

@@ -4,30 +4,41 @@
 // Later requests take another one, because replies come in order and a slow request would delay them.
 
 import type { Address } from "./address.js";
+import type { Attempts } from "./attempts.js";
 import { Closed, DatabaseChanged, Invalid, Unavailable } from "./errors.js";
 import * as limits from "./limits.js";
 import { Link } from "./link.js";
+import { Probes } from "./probes.js";
 import { Router, type LayoutReply } from "./router.js";
+import { after } from "./signals.js";
 
 /** A node is too old. During an upgrade, another node can be new enough. */
 export class Unsupported extends Invalid {}
+
+/** Only `shared` joins a pipeline. A worker is exempt from the limits, so that busy handlers cannot cost it a lease. */
+export type Use = "shared" | "alone" | "follow" | "wait" | "worker";
 
 export interface Demand {
   deadline: number;
   leader: Address | undefined;
   /** How long the server may wait before it replies. */
   block: number;
-  /** A worker is exempt from the limits, so that busy handlers cannot cost it a lease. */
-  use: "shared" | "alone" | "worker";
+  use: Use;
+  /** It is undefined for the first attempt. */
+  attempts: Attempts | undefined;
 }
 
-interface Loan {
+export interface Loan {
   users: number;
   slots?: Slots;
   /** It is set once the loan has its slot. */
   address?: Address;
+  /** A new connection, which becomes `link` after its handshake. */
+  opening?: Link;
   link?: Link;
   ready?: Promise<Link>;
+  /** An address that answered while the node of `link` was frozen. */
+  alternative?: Address;
 }
 
 /** The requests for one leader, or for none. They have their own slots, so that a frozen node cannot occupy all. */
@@ -38,11 +49,17 @@ interface Queue {
 
 export class Pool {
   readonly router: Router;
+  readonly probes = new Probes((silentPeer) => this.#probeAll(silentPeer));
   /** The connection that was used last is at the end. */
   readonly #idle: Link[] = [];
   readonly #polling = new Set<Link>();
   readonly #queues = new Map<Address | undefined, Queue>();
-  readonly #blockingSlots = new Slots(limits.BLOCKING_CONNECTIONS_MAX);
+  readonly #probing = new Set<Link>();
+  readonly #blockingSlots = {
+    follow: new Slots(limits.BLOCKING_CONNECTIONS_MAX),
+    wait: new Slots(limits.BLOCKING_CONNECTIONS_MAX),
+    worker: undefined,
+  };
   #isClosed = false;
 
   constructor(readonly addresses: readonly Address[], readonly attemptTimeout: number, public databaseId: string) {
@@ -52,13 +69,13 @@ export class Pool {
 
   /** The caller must await `ready` unless `link` is set, and call `giveBack` whatever happens. */
   borrow(demand: Demand): Loan {
-    const { use, block } = demand;
+    const { use } = demand;
     const queue = this.#queues.get(demand.leader)!;
     if (use === "shared" && queue.shared?.users && queue.shared.users < limits.PIPELINE_MAX) {
       queue.shared.users++;
       return queue.shared;
     }
-    const loan: Loan = { users: 1, slots: use === "worker" ? undefined : block ? this.#blockingSlots : queue.slots };
+    const loan: Loan = { users: 1, slots: use === "shared" || use === "alone" ? queue.slots : this.#blockingSlots[use] };
     loan.ready = this.#connect(loan, demand);
     if (use === "shared") {
       queue.shared = loan;
@@ -70,6 +87,7 @@ export class Pool {
   giveBack(loan: Loan): void {
     if (--loan.users > 0 || !loan.address) return;
     if (loan.link) this.#keep(loan.link);
+    else loan.opening?.close();
     loan.slots?.release();
   }
 
@@ -80,40 +98,43 @@ export class Pool {
   close(): void {
     this.#isClosed = true;
     this.closeIdle();
-    for (const link of this.#polling) link.close();
+    for (const link of [...this.#polling, ...this.#probing]) link.close();
   }
 
-  closeIdle(): void {
-    for (const link of this.#idle.splice(0)) link.close();
+  closeIdle(isAffected: (link: Link) => boolean = () => true): void {
+    for (const link of this.#idle.splice(0)) {
+      if (isAffected(link)) link.close();
+      else this.#idle.push(link);
+    }
   }
 
   #keep(link: Link): void {
-    if (!link.isOpen || this.#isClosed) return link.close();
-    link.keep();
+    if (!link.isOpen || link.isRetired || this.#isClosed) return link.close();
+    link.unwatch();
     if (this.#idle.push(link) > limits.IDLE_CONNECTIONS_MAX) this.#idle.shift()!.close();
   }
 
   #takeIdle(address: Address): Link | undefined {
     for (let index = this.#idle.length - 1; index >= 0; index--) {
       const link = this.#idle[index]!;
-      if (link.address !== address && this.router.layout) continue;
+      if (link.address !== address) continue;
       this.#idle.splice(index, 1);
-      if (link.address === address && link.isOpen) return link;
+      if (link.isOpen) return link;
       link.close();
     }
     return undefined;
   }
 
   async #askLeads(address: Address): Promise<number[]> {
-    const link = this.#takeIdle(address) ?? new Link(address, this.attemptTimeout);
+    const link = this.#takeIdle(address) ?? new Link(address);
     this.#polling.add(link);
     try {
-      if (!link.isOpen) await this.#open(link);
-      link.expireIn(this.attemptTimeout);
+      if (!link.isOpen) await this.#open(link, this.attemptTimeout);
+      link.watch(this.attemptTimeout);
       return (await link.send<LayoutReply>(["HELLO", "3", "LAYOUT"])).leads;
     } catch (error) {
       // A firewall may have dropped the idle connections too.
-      for (let idle; (idle = this.#takeIdle(address)); ) idle.close();
+      this.closeIdle((idle) => idle.address === address);
       throw error;
     } finally {
       this.#polling.delete(link);
@@ -121,20 +142,57 @@ export class Pool {
     }
   }
 
-  async #connect(loan: Loan, { deadline, block, leader }: Demand): Promise<Link> {
-    const waiting = loan.slots?.acquire(deadline);
-    if (waiting) await waiting;
-    const address = (loan.address = this.router.choose(leader));
-    this.checkOpen();
-    loan.link = this.#takeIdle(address) ?? (await this.#open(new Link(address, this.attemptTimeout)));
-    loan.link.expireIn(this.attemptTimeout + block);
-    return loan.link;
+  #probeAll(silentPeer: string): void {
+    for (const link of this.#probing) link.close();
+    // A probe that fails is simply no answer.
+    if (!this.#isClosed) for (const address of this.addresses) this.#probe(address, silentPeer).catch(() => {});
   }
 
-  async #open(link: Link): Promise<Link> {
+  async #probe(address: Address, silentPeer: string): Promise<void> {
+    // Only a new connection can reach another node behind a load balancer.
+    const isOnlyAddress = this.addresses.length === 1;
+    const link = (!isOnlyAddress && this.#takeIdle(address)) || new Link(address);
+    this.#probing.add(link);
+    try {
+      if (link.isOpen) {
+        link.watch(limits.PROBE_INTERVAL_MS);
+        await link.send(["HELLO", "3"]);
+        this.probes.record(link);
+      } else {
+        await this.#open(link, limits.PROBE_INTERVAL_MS);
+      }
+      // Otherwise a slow server would gain a connection each second.
+      link.isRetired = isOnlyAddress && link.peer === silentPeer;
+    } finally {
+      this.#probing.delete(link);
+      this.#keep(link);
+    }
+  }
+
+  async #connect(loan: Loan, { deadline, block, leader, attempts }: Demand): Promise<Link> {
+    const waiting = loan.slots?.acquire(deadline);
+    if (waiting) await waiting;
+    if (!loan.users) {
+      loan.slots?.release();
+      throw new Closed("the request was cancelled");
+    }
+    const address = (loan.address = attempts?.next ?? this.router.choose(leader));
+    this.checkOpen();
+    const link = (loan.link =
+      this.#takeIdle(address) ??
+      (await this.#open((loan.opening = new Link(address)), attempts?.connectTimeout(address) ?? limits.CONNECT_MS)));
+    const watcher = this.probes.watcher(link, block, attempts?.patience ?? limits.PROBE_INTERVAL_MS, (alternative) => {
+      loan.alternative = alternative;
+      link.giveUp("the node is silent, but another one answers");
+    });
+    if (loan.users) link.watch(this.attemptTimeout + block, watcher);
+    return link;
+  }
+
+  async #open(link: Link, timeout: number): Promise<Link> {
     const { address } = link;
     try {
-      link.expireIn(this.attemptTimeout);
+      link.watch(Math.min(timeout, this.attemptTimeout));
       const { server, version, database_id } = await link.open();
       const isOld = `${version}`.localeCompare(limits.SERVER_VERSION_MIN, "en", { numeric: true }) < 0;
       if (`${server}` !== "sierradb" || isOld || !database_id) {
@@ -150,6 +208,7 @@ export class Pool {
             "or after a restore rebuild what was derived from the events and connect again",
         );
       }
+      this.probes.record(link);
       return link;
     } catch (error) {
       link.close();
@@ -171,10 +230,10 @@ class Slots {
       return undefined;
     }
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
+      const timer = after(deadline - performance.now(), () => {
         this.#waiters.delete(wake);
         reject(new Unavailable("all connections stayed busy: send fewer requests at once"));
-      }, Math.min(Math.max(0, deadline - performance.now()), limits.TIMER_MAX_MS));
+      });
       const wake = (): void => {
         this.#waiters.delete(wake);
         clearTimeout(timer);

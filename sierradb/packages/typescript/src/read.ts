@@ -3,7 +3,7 @@
 // A read advances only after it has decoded a page, so it can be continued after an error.
 // A generator would end silently instead.
 
-import { check, checkName, checkOptions, isCount } from "./checks.js";
+import { check, checkName, checkOptions, isCount, isPosition } from "./checks.js";
 import { keyWords, type Client, type Scope } from "./client.js";
 import { Unavailable } from "./errors.js";
 import { decodeMaps, decodeRow, FIELDS, type EventMap, type Page, type Row } from "./events.js";
@@ -113,7 +113,7 @@ export function read({ client, key }: Scope, stream: string, options: ReadOption
       `the next version of stream '${stream}' is ${page.ahead}, so following it from ${next} would skip events: ` +
         "check where `start` comes from",
     );
-    const events = page.events.map((row) => decodeRow(client.codec, row));
+    const events = page.events.map((row) => decodeRow(client.types, row));
     const last = events.at(-1);
     if (last) next = last.version + (backward ? -1 : 1);
     return { ...page, events };
@@ -124,8 +124,9 @@ export function read({ client, key }: Scope, stream: string, options: ReadOption
 export function readAll(client: Client, options: Filter & ReadOptions & { after?: string }): Reader<OrderedEvent> {
   checkOptions(options, [...FILTER, "after", ...OPTIONS]);
   const { after, backward, signal } = options;
-  check(/^(latest|[\da-f]{36})$/.test(after ?? "latest"), "after must be the position of an event or 'latest'");
-  const rest = ["ORDERED", "WITHPOSITION", backward ? "REV" : "WHOLE", ...filterWords(options), "COUNT", PAGE_EVENTS];
+  check((after ?? "latest") === "latest" || isPosition(after), "after must be the position of an event or 'latest'");
+  const filter = filterWords(client.types, options);
+  const rest = ["ORDERED", "WITHPOSITION", backward ? "REV" : "WHOLE", ...filter, "COUNT", PAGE_EVENTS];
   let cursor: Word = after ?? (backward ? "LATEST" : 0);
 
   return new Reader(client, options, async ({ isAtEnd }) => {
@@ -133,7 +134,7 @@ export function readAll(client: Client, options: Filter & ReadOptions & { after?
     const block = isAtEnd ? BLOCK_MS : 0;
     const words = ["EALL", cursor, ...rest, ...(block ? ["BLOCK", block] : [])];
     const page = await client.request<Page<EventMap> & { cursor: Text }>(words, { block, signal });
-    const events = decodeMaps(client.codec, page.events) as OrderedEvent[];
+    const events = decodeMaps(client.types, page.events) as OrderedEvent[];
     client.observe(events.at(backward ? 0 : -1)?.position);
     cursor = page.cursor;
     return { ...page, events };

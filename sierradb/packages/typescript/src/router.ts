@@ -108,10 +108,12 @@ export class Router {
     return this.#current;
   }
 
-  failOver(failed: Address, leader: Address | undefined): void {
+  /** `next` is known to work. Without it, the address after the failed one takes over. */
+  failOver(failed: Address, leader: Address | undefined, next?: Address): void {
     this.#hadError = true;
+    if (next && this.#current === failed) this.#current = next;
     if (failed === leader) this.#nodes.get(failed)!.avoidedUntil = performance.now() + limits.LAYOUT_INTERVAL_MS;
-    this.#leave(failed);
+    if (!next) this.#leave(failed);
   }
 
   /** Gives up a node that fails the handshake. Returns whether another can take over. */

@@ -1,23 +1,29 @@
 // The entry point of the API.
 
 import { call } from "./call.js";
-import { checkName, checkOptions } from "./checks.js";
+import { checkName, checkOptions, stopTimeout } from "./checks.js";
 import { Client, type Scope } from "./client.js";
 import { erase } from "./erase.js";
 import { Group } from "./group.js";
 import { load } from "./load.js";
+import { Projection } from "./projection.js";
 import { read, readAll, type Reader } from "./read.js";
 import { transact } from "./transact.js";
 import type {
-  AnyEvent, AppendOptions, ConnectOptions, Event, Filter, GroupOptions, Loaded, Model, NewEvent, OfType, OneOrMany,
-  OrderedEvent, ReadOptions, Receipt, Transaction, Word,
+  AnyEvent, AppendOptions, ConnectOptions, Event, EventOf, Filter, GroupOptions, InputOf, Loaded, Mark, Model, NewEvent,
+  OfType, OneOrMany, OrderedEvent, ProjectionOptions, ReadOptions, Receipt, SchemaOptions, Schemas, Transaction, Word,
 } from "./types.js";
 import { append, written } from "./write.js";
 
+/** Connects with a schema for each event type, from which the types of the store follow. */
+export function connect<S extends Schemas, Old extends string>(
+  addresses: OneOrMany<string>, options: SchemaOptions<S, Old>,
+): Promise<Store<EventOf<string extends Old ? S : Omit<S, Old>>, InputOf<S>>>;
 /** Connects to the first node that answers. An address is `host:port` or a `redis[s]://` URL. */
-export async function connect<E extends AnyEvent = AnyEvent>(
-  addresses: OneOrMany<string>, options: ConnectOptions<E> = {},
-): Promise<Store<E>> {
+export function connect<E extends AnyEvent = AnyEvent, Old extends string = never>(
+  addresses: OneOrMany<string>, options?: ConnectOptions<E, Old>,
+): Promise<Store<E>>;
+export async function connect(addresses: OneOrMany<string>, options: object = {}): Promise<Store> {
   const client = new Client(addresses, options);
   try {
     await client.open();
@@ -28,8 +34,8 @@ export async function connect<E extends AnyEvent = AnyEvent>(
   return new Store({ client });
 }
 
-/** A database with the events `E`. The whole application can share it. */
-export class Store<E extends AnyEvent = AnyEvent> implements AsyncDisposable {
+/** A database whose events are read as `E` and written as `N`. The whole application can share it. */
+export class Store<E extends AnyEvent = AnyEvent, N extends AnyEvent = E> implements AsyncDisposable {
   readonly #scope: Scope;
 
   /** @internal */
@@ -43,12 +49,12 @@ export class Store<E extends AnyEvent = AnyEvent> implements AsyncDisposable {
   }
 
   /** Returns a store whose streams all have this key. It shares the connections. */
-  keyed(key: string): Store<E> {
+  keyed(key: string): Store<E, N> {
     return new Store({ client: this.#scope.client, key: checkName("a key", key) });
   }
 
   /** Stores an event or an array of events atomically, and at most once for each `id`. */
-  append(stream: string, events: OneOrMany<NewEvent<E>>, options: AppendOptions = {}): Promise<Receipt> {
+  append(stream: string, events: OneOrMany<NewEvent<N>>, options: AppendOptions = {}): Promise<Receipt> {
     return append(this.#scope, stream, events, options);
   }
 
@@ -56,7 +62,7 @@ export class Store<E extends AnyEvent = AnyEvent> implements AsyncDisposable {
    * Stores what `decide` appends, and runs it again if anything that it read has changed. It must have no
    * side effects. If `id` is already stored, that write's receipt is returned, whatever `decide` concludes now.
    */
-  transact(decide: (tx: Transaction<E>) => unknown, options: { id?: string } = {}): Promise<Receipt> {
+  transact(decide: (tx: Transaction<E, N>) => unknown, options: { id?: string } = {}): Promise<Receipt> {
     return transact(this.#scope, decide, options);
   }
 
@@ -90,6 +96,13 @@ export class Store<E extends AnyEvent = AnyEvent> implements AsyncDisposable {
     return Group.open(this.#scope.client, name, options);
   }
 
+  /** Describes a read model of the matching events, whose mark `position` reads. It sends nothing. */
+  projection<T extends E["type"] = E["type"], M extends Mark = Mark>(
+    options: Filter<E, T> & ProjectionOptions<M>,
+  ): Projection<OfType<E, T>, M> {
+    return new Projection(this.#scope.client, options);
+  }
+
   /** Permanently erases the content of a stream and of its snapshots on all nodes. */
   erase(stream: string, options: { reason?: string } = {}): Promise<void> {
     return erase(this.#scope, stream, options);
@@ -100,9 +113,9 @@ export class Store<E extends AnyEvent = AnyEvent> implements AsyncDisposable {
     return call(this.#scope.client, words) as Promise<T>;
   }
 
-  /** Stops workers, ends waiting reads and closes the connections, also of keyed stores. */
-  close(): Promise<void> {
-    return this.#scope.client.close();
+  /** Stops workers within `timeout`, ends waiting reads and closes the connections, also of keyed stores. */
+  async close(options: { timeout?: number } = {}): Promise<void> {
+    return this.#scope.client.close(stopTimeout(options));
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -2,6 +2,7 @@
 // The global propagator is not used, because it would also store baggage, which can contain personal data.
 
 import type * as OpenTelemetry from "@opentelemetry/api";
+import { errorType } from "./errors.js";
 import type { Event } from "./types.js";
 
 const TRACEPARENT = /^(?!ff)[\da-f]{2}-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})(-|$)/;
@@ -22,7 +23,8 @@ export function currentTrace(): TraceContext | undefined {
   };
 }
 
-export function inHandlerSpan(group: string, events: readonly Event[], handle: () => unknown): unknown {
+/** A projection has no `group`. */
+export function inHandlerSpan(group: string | undefined, events: readonly Event[], handle: () => Promise<unknown>): Promise<unknown> {
   if (!api) return handle();
   const { trace, createTraceState, isSpanContextValid, ROOT_CONTEXT, SpanKind, SpanStatusCode } = api;
   const links = new Map<string, OpenTelemetry.Link>();
@@ -33,24 +35,24 @@ export function inHandlerSpan(group: string, events: readonly Event[], handle: (
     const context = { traceId, spanId, traceFlags: parseInt(flags, 16), traceState, isRemote: true };
     if (isSpanContextValid(context)) links.set(traceparent, { context });
   }
-  const attributes = { "messaging.system": "sierradb", "messaging.consumer.group.name": group };
+  const attributes = {
+    "messaging.system": "sierradb",
+    "messaging.operation.name": "process",
+    "messaging.operation.type": "process",
+    "messaging.consumer.group.name": group,
+  };
   const options = { kind: SpanKind.CONSUMER, links: [...links.values()], attributes };
-  return trace.getTracer("sierradb").startActiveSpan(`process ${group}`, options, ROOT_CONTEXT, async (span) => {
+  return trace.getTracer("sierradb").startActiveSpan(`process ${group ?? "projection"}`, options, ROOT_CONTEXT, async (span) => {
     try {
       await handle();
     } catch (error) {
+      span.setAttribute("error.type", errorType(error));
       span.setStatus({ code: SpanStatusCode.ERROR, message: errorType(error) });
       throw error;
     } finally {
       span.end();
     }
   });
-}
-
-/** Describes an error without its message, which can contain personal data. */
-export function errorType(error: unknown): string {
-  if (!(error instanceof Error)) return typeof error;
-  return String((error.name === "Error" ? error.constructor.name : error.name) || "Error");
 }
 
 function loadApi(): typeof OpenTelemetry | undefined {

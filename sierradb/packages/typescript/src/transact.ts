@@ -1,18 +1,21 @@
 // Runs a decision, and stores its events only if everything that it has read is unchanged.
 
-import { check, checkCallback, checkName, checkOptions } from "./checks.js";
+import { createHash } from "node:crypto";
+import { check, checkCallback, checkName, checkOptions, many } from "./checks.js";
 import { backoff, jitter, keyWords, type Scope } from "./client.js";
 import { Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable } from "./errors.js";
 import { decodeMaps, encode, type Encoded, type EventMap, type Page } from "./events.js";
-import { alternatives, FILTER, filterWords } from "./filter.js";
+import { alternatives, FILTER, filterWords, matches, wordsOf, type Alternative } from "./filter.js";
 import * as limits from "./limits.js";
 import { load } from "./load.js";
 import { currentTrace, type TraceContext } from "./tracing.js";
 import type { AnyEvent, Event, Filter, Model, NewEvent, OneOrMany, Receipt, Transaction, Version } from "./types.js";
 import { write, writeId, written } from "./write.js";
 
-export async function transact<E extends AnyEvent>(
-  scope: Scope, decide: (tx: Transaction<E>) => unknown, options: { id?: string },
+const UUID_NAMESPACE = Buffer.from("6f1d0c528a3e4b7d9c215e0a7d4b93f8", "hex");
+
+export async function transact<E extends AnyEvent, N extends AnyEvent>(
+  scope: Scope, decide: (tx: Transaction<E, N>) => unknown, options: { id?: string },
 ): Promise<Receipt> {
   checkOptions(options, ["id"]);
   checkCallback("decide", decide);
@@ -22,14 +25,14 @@ export async function transact<E extends AnyEvent>(
   const trace = currentTrace();
   let idKey = key;
   for (let run = 1; ; run++) {
-    const decision = new Decision(scope, trace);
+    const decision = new Decision(scope, id, trace);
     const failure = await decision.run(decide);
     // All streams of a write have the same key, so any of them finds its id.
     idKey = key ?? decision.firstStream ?? idKey;
     let conflict;
     if (!failure && decision.events.length) {
       try {
-        return await decision.commit(id);
+        return await decision.commit();
       } catch (error) {
         const receipt = error instanceof DuplicateId && (await written(client, idKey, id));
         if (receipt) return receipt;
@@ -37,8 +40,7 @@ export async function transact<E extends AnyEvent>(
         // With unchanged reads, another run would break requireNone again.
         if (decision.forbidden.size && error.sequence !== undefined && !(await decision.findChange())) {
           // The server's message quotes the filter, whose tags can be personal data.
-          const found = new Conflict("an event that requireNone forbids already exists", { sequence: error.sequence });
-          throw Object.assign(found, { alreadyExists: true });
+          throw alreadyExists("an event that requireNone forbids already exists", error.sequence);
         }
         conflict = error;
       }
@@ -61,7 +63,7 @@ export async function transact<E extends AnyEvent>(
   }
 }
 
-/** No event may match `words` from the sequence `start`. A map of conditions has the JSON of `words` as its key. */
+/** No event may match `words` from the sequence `start`. The keys of a map of conditions come from `nameOf`. */
 interface Condition {
   words: string[];
   start: number;
@@ -77,14 +79,21 @@ class Decision {
   readonly #queries = new Map<string, Condition>();
   readonly #loads = new Map<string, Promise<unknown>>();
   readonly #reads: Read<unknown>[] = [];
+  /** The type of an own event that broke a later `requireNone`, and whether such a filter was required before too. */
+  #broken?: { type: string; isRepeated: boolean };
+  #eventsAtLastRequire = 0;
+  #uuidCount = 0;
   #isOver = false;
 
-  constructor(private readonly scope: Scope, private readonly trace?: TraceContext) {}
+  constructor(private readonly scope: Scope, private readonly id: string, private readonly trace?: TraceContext) {}
 
   /** Returns the error with which `decide` has rejected the request, if any. */
-  async run<E extends AnyEvent>(decide: (tx: Transaction<E>) => unknown): Promise<{ error: unknown } | undefined> {
+  async run<E extends AnyEvent, N extends AnyEvent>(
+    decide: (tx: Transaction<E, N>) => unknown,
+  ): Promise<{ error: unknown } | undefined> {
+    let result;
     try {
-      await decide({
+      result = await decide({
         load: (model, stream) => {
           const state = this.#load(model, stream, this.#loads.get(stream));
           this.#loads.set(stream, state);
@@ -93,6 +102,7 @@ class Decision {
         query: (filter = {}) => this.#track(this.#query(filter)) as Promise<never[]>,
         requireNone: (filter) => this.#requireNone(filter),
         append: (stream, events) => this.#append(stream, events),
+        uuid: () => this.#uuid(),
       });
     } catch (error) {
       // These are not the decision's answer, and a lookup would not help.
@@ -103,10 +113,22 @@ class Decision {
     }
     const hasWaited = this.#reads.every((read) => read.isAwaited && read.isSettled);
     check(hasWaited, "decide has returned without the result of a read: await every tx.load and tx.query");
+    const { warnings } = this.scope.client;
+    if (!this.events.length && many(result).length && many(result).every(isNewEvent)) {
+      const { type } = many(result)[0] as AnyEvent;
+      const problem = `decide has returned an event of type ${type}, which is not stored`;
+      warnings.once("returned", type, problem, "pass it to tx.append instead");
+    }
+    if (!this.#broken) return undefined;
+    const { type, isRepeated } = this.#broken;
+    const problem = `the transaction has appended an event of type ${type} that a later requireNone forbids`;
+    if (isRepeated || this.events.length > this.#eventsAtLastRequire) return { error: alreadyExists(problem) };
+    // Programs for 0.7.0 may append their claim first, and mean only the stored events.
+    warnings.once("claim", type, problem, "call requireNone before append");
     return undefined;
   }
 
-  async commit(id: string): Promise<Receipt> {
+  async commit(): Promise<Receipt> {
     if (this.forbidden.size) this.#searchKey();
     const conditions = new Map([...this.#queries, ...this.forbidden]);
     const count = this.#versions.size + conditions.size;
@@ -117,7 +139,7 @@ class Decision {
       );
     }
     const checks = [...conditions.values()].flatMap(({ words, start }) => ["CHECK", ...words, "FROM", start]);
-    return write(this.scope, { id, expected: this.#versions, checks, events: this.events });
+    return write(this.scope, { id: this.id, expected: this.#versions, checks, events: this.events });
   }
 
   /** Reads again. Without a change, all reads were true at the time of the last one. */
@@ -147,37 +169,59 @@ class Decision {
     // If two loads disagree, the older version makes the decision run again.
     const known = this.#versions.get(stream) ?? version;
     this.#versions.set(stream, known === "empty" || version === "empty" ? "empty" : Math.min(known, version));
+    const { types } = this.scope.client;
     return this.events
       .filter((event) => event.stream === stream)
       .map(({ type, payload }) => {
-        const data = this.scope.client.codec.decode(type, Buffer.from(payload));
+        const data = types.decode(stream, type, Buffer.from(payload));
         check(data !== undefined, `'${type}' is an unknown type: decode it in the codec`);
-        return { type, data } as E;
+        return { type: types.newest(type), data } as E;
       })
       .reduce((before, event) => model.evolve(before, event), state);
   }
 
   async #query(filter: Filter): Promise<Event[]> {
     const wanted = this.#alternatives(filter);
-    const { events, next } = await this.#search({ words: filterWords(filter), start: 0 });
+    const { types, warnings } = this.scope.client;
+    const own = this.events.find((event) => wanted.some((each) => matches(each, event)));
+    if (own) {
+      const problem = `tx.query leaves out an event of type ${own.type} that the transaction has appended`;
+      warnings.once("query", own.type, problem, "query before append, or add the new events to the result yourself");
+    }
+    const { events, next } = await this.#search({ words: filterWords(types, filter), start: 0 });
     this.#checkRunning();
     this.readCount++;
-    for (const words of wanted) {
-      const name = JSON.stringify(words);
-      this.#queries.set(name, { words, start: Math.min(next, this.#queries.get(name)?.start ?? next) });
+    for (const alternative of wanted) {
+      const name = nameOf(alternative);
+      this.#queries.set(name, { words: wordsOf(alternative), start: Math.min(next, this.#queries.get(name)?.start ?? next) });
     }
     return events;
   }
 
   #requireNone(filter: Filter): void {
     const wanted = this.#alternatives(filter);
-    check(wanted.every((words) => words.length), "requireNone needs a filter, such as { tags: 'name:ada' }");
-    for (const words of wanted) this.forbidden.set(JSON.stringify(words), { words, start: 0 });
+    check(wanted.every((each) => wordsOf(each).length), "requireNone needs a filter, such as { tags: 'name:ada' }");
+    for (const alternative of wanted) {
+      const own = this.events.find((event) => matches(alternative, event));
+      if (own && !this.#broken?.isRepeated) this.#broken = { type: own.type, isRepeated: this.forbidden.has(nameOf(alternative)) };
+    }
+    for (const each of wanted) this.forbidden.set(nameOf(each), { words: wordsOf(each), start: 0 });
+    this.#eventsAtLastRequire = this.events.length;
+  }
+
+  /** Returns a UUID of version 5. */
+  #uuid(): string {
+    this.#checkRunning();
+    const name = `${this.scope.key ?? ""}\0${this.id}\0${this.#uuidCount++}`;
+    const bytes = createHash("sha1").update(UUID_NAMESPACE).update(name).digest();
+    bytes[6] = (bytes[6]! & 0x0f) | 0x50;
+    bytes[8] = (bytes[8]! & 0x3f) | 0x80;
+    return bytes.toString("hex", 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
   }
 
   #append(stream: string, events: OneOrMany<NewEvent>): void {
     this.#touch(stream);
-    for (const event of encode(this.scope.client.codec, stream, events, this.trace)) this.events.push(event);
+    for (const event of encode(this.scope.client.types, stream, events, this.trace)) this.events.push(event);
   }
 
   async #search({ words, start }: Condition): Promise<{ events: Event[]; next: number }> {
@@ -187,7 +231,7 @@ class Decision {
     for (let next = start; ; ) {
       const request = ["EREAD", "KEY", key, "FROM", next, ...words, "COUNT", limits.PAGE_EVENTS];
       const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request, { target: key });
-      pages.push(decodeMaps(client.codec, page.events));
+      pages.push(decodeMaps(client.types, page.events));
       next = Object.values(page.next)[0]!;
       if (!page.has_more) return { events: pages.flat(), next };
     }
@@ -208,10 +252,10 @@ class Decision {
     return read;
   }
 
-  #alternatives(filter: Filter): string[][] {
+  #alternatives(filter: Filter): Alternative[] {
     this.#checkRunning();
     checkOptions(filter, FILTER);
-    return alternatives(filter);
+    return alternatives(this.scope.client.types, filter);
   }
 
   #touch(stream: string): void {
@@ -223,6 +267,21 @@ class Decision {
   #checkRunning(): void {
     check(!this.#isOver, "the transaction is over: use it only until decide returns");
   }
+}
+
+/** Equal alternatives get the same name, whatever the order of their values. */
+function nameOf({ type, prefix, tags }: Alternative): string {
+  return JSON.stringify([type, prefix, tags].map((values) => [...new Set(values)].sort()));
+}
+
+function alreadyExists(message: string, sequence?: number): Conflict {
+  return Object.assign(new Conflict(message, { sequence }), { alreadyExists: true });
+}
+
+/** A stored event, such as a result of `tx.query`, is not new. */
+function isNewEvent(value: unknown): boolean {
+  const event = Object(value) as Partial<Event>;
+  return typeof event.type === "string" && "data" in event && !("isErased" in event);
 }
 
 /**

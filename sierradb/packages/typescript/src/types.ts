@@ -14,6 +14,42 @@ export interface AnyEvent {
 /** The members of a union of events that have one of the types `T`. */
 export type OfType<E extends AnyEvent, T> = E extends unknown ? (E["type"] & T extends never ? never : E) : never;
 
+/** The part of [Standard Schema](https://standardschema.dev) that a store uses. zod and valibot implement it. */
+export interface StandardSchema<Input = unknown, Output = Input> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => SchemaResult<Output> | Promise<SchemaResult<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+
+type SchemaResult<Output> =
+  | { readonly value: Output; readonly issues?: undefined }
+  | { readonly issues: readonly { readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined }[] };
+
+/** The schema of each event type's data. */
+export type Schemas = Readonly<Record<string, StandardSchema>>;
+
+type Side<S, Name extends "input" | "output"> = {
+  [T in keyof S & string]: { type: T; data: S[T] extends StandardSchema ? NonNullable<S[T]["~standard"]["types"]>[Name] : never };
+}[keyof S & string];
+
+/** The union of events that reads, handlers and models get, as in `Model<number, EventOf<typeof events>>`. */
+export type EventOf<S> = Side<S, "output">;
+
+/** The union of events that `append` takes, as in `Transaction<EventOf<typeof events>, InputOf<typeof events>>`. */
+export type InputOf<S> = Side<S, "input">;
+
+/** This is `NoInfer`, for compilers that lack it. */
+type Given<T> = [T][T extends unknown ? 0 : never];
+
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- The application states the type of the old payload.
+type UpgradeTo<E> = E extends AnyEvent ? E["type"] | readonly [E["type"], (old: any) => E["data"]] : never;
+
+/** The new type of an old one, and unless it is only renamed, a function that converts its payload. */
+export type Upgrade<E extends AnyEvent = AnyEvent, Old extends string = never> = UpgradeTo<
+  E | { [T in Exclude<Old, E["type"]>]: { type: T; data: unknown } }[Exclude<Old, E["type"]>]
+>;
+
 export type NewEvent<E extends AnyEvent = AnyEvent> = E & {
   tags?: OneOrMany<string>;
   metadata?: Record<string, unknown>;
@@ -72,6 +108,8 @@ export interface Receipt {
 export interface Model<S, E extends AnyEvent = AnyEvent> {
   initial: () => S;
   evolve: (state: S, event: E) => S;
+  /** Returns the state after an erased event. Without it, a load that needs such an event throws `Removed`. */
+  erased?: (state: S, type: string) => S;
   /** Turns snapshots on and names their schema. Change it whenever the state's format or `evolve` changes. */
   snapshot?: string;
 }
@@ -83,18 +121,20 @@ export interface Loaded<S> {
 }
 
 /** The argument of `decide`. Everything that it reads becomes a condition of its write, and must be awaited. */
-export interface Transaction<E extends AnyEvent = AnyEvent> {
+export interface Transaction<E extends AnyEvent = AnyEvent, N extends AnyEvent = E> {
   /** Returns the state of a stream, including what this transaction has appended to it. */
   load<S, M extends E = E>(model: Model<S, M>, stream: string): Promise<S>;
   /** Returns the matching stored events of the store's key. */
   query<T extends E["type"] = E["type"]>(filter?: Filter<E, T>): Promise<Event<OfType<E, T>>[]>;
-  /** Makes the write fail with `Conflict` if a stored event of the store's key matches. */
+  /** Makes the write fail with `Conflict` if a stored event of the store's key matches, or one appended before. */
   requireNone(filter: Filter<E>): void;
   /** Adds events to the write. */
-  append(stream: string, events: OneOrMany<NewEvent<E>>): void;
+  append(stream: string, events: OneOrMany<NewEvent<N>>): void;
+  /** Returns the next of a series of UUIDs that follows from the write id, so a repeated request gets the same ones. */
+  uuid(): string;
 }
 
-/** Changes the format of payloads, or upgrades old events. An omitted method uses JSON. */
+/** Changes the format of payloads. An omitted method uses JSON. */
 export interface Codec {
   encode?(type: string, data: unknown): string | Uint8Array;
   /** Returns undefined for an unknown type. */
@@ -109,9 +149,12 @@ export interface Logger {
   error(message: string, cause: unknown): void;
 }
 
-export interface ConnectOptions<E extends AnyEvent = AnyEvent> {
+/** `Old` names the old types to which even older ones are upgraded. */
+export interface ConnectOptions<E extends AnyEvent = AnyEvent, Old extends string = never> {
   /** The known event types. Without this list, every type counts as known. */
   events?: readonly E["type"][];
+  /** How the events of old types are read. Filters then match the old and the new types. */
+  upgrades?: Readonly<Record<string, Upgrade<Given<E>, Given<Old>>>>;
   codec?: Codec;
   username?: string;
   password?: string;
@@ -127,6 +170,13 @@ export interface ConnectOptions<E extends AnyEvent = AnyEvent> {
   route?: boolean;
   /** Gets the failures of handlers, workers and snapshots. The default is `console`. */
   logger?: Logger;
+}
+
+export interface SchemaOptions<S extends Schemas, Old extends string = never> extends Omit<ConnectOptions, "events" | "upgrades"> {
+  /** The known event types. Their data is validated when it is written and when it is read. */
+  events: S;
+  /** How the events of old types are read. Filters then match the old and the new types. */
+  upgrades?: { readonly [T in Old]: Upgrade<InputOf<Given<S>>, Given<Old>> };
 }
 
 export interface AppendOptions {
@@ -167,9 +217,27 @@ export interface GroupOptions extends GroupSettings {
 export interface WorkerOptions {
   /** The number of consumers, by default one. */
   concurrency?: number;
-  /** For how many milliseconds the lease of a running handler is renewed, by default for five minutes. */
+  /** After this many milliseconds, by default five minutes, a running handler has failed and the worker goes on. */
   handlerTimeout?: number;
 }
+
+export interface HandlerContext {
+  /** It aborts at `handlerTimeout`, and at the timeout of `stop` or `close`. The result is then ignored. */
+  readonly signal: AbortSignal;
+}
+
+/** How far a projection has got, as `<database id>:<position>`. Null, undefined and "" mean that it has not begun. */
+export type Mark = string | null | undefined;
+
+export interface ProjectionOptions<M extends Mark = Mark> {
+  /** Returns the mark that `commit` has saved. */
+  position: () => M | PromiseLike<M>;
+}
+
+/** In one transaction, applies the events and saves the mark `next`, but only if the saved mark is still `old`. */
+export type Commit<E extends AnyEvent = AnyEvent, M extends Mark = Mark> = (
+  events: OrderedEvent<E>[], old: M, next: string, context: HandlerContext,
+) => unknown;
 
 export interface GroupInfo extends Required<GroupSettings> {
   lag: number;

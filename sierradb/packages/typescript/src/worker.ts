@@ -4,32 +4,28 @@
 // progress and renews the lease. It only ever sends the sequence of the first unfinished event, so it
 // can neither end a delivery nor acknowledge too much.
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
-import { check, checkCallback, checkMilliseconds, checkOptions, isCount } from "./checks.js";
-import { backoff, type Client } from "./client.js";
-import { Closed, NotFound, Park, Unavailable } from "./errors.js";
+import { check, checkCallback, checkOptions, isCount, stopTimeout } from "./checks.js";
+import { backoff, type Client, type RequestOptions } from "./client.js";
+import { Closed, errorType, NotFound, Park, Unavailable } from "./errors.js";
 import { decodeRow, FIELDS, isSnapshot, type Row } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
-import { errorType, inHandlerSpan } from "./tracing.js";
-import type { Event, Word, WorkerOptions } from "./types.js";
+import { after } from "./signals.js";
+import { Supervisor } from "./supervisor.js";
+import type { HandlerContext, Word, WorkerOptions } from "./types.js";
 
 interface Job {
   client: Client;
   group: string;
-  handler: (argument: never) => unknown;
+  handler: (argument: never, context: HandlerContext) => unknown;
   inBatches: boolean;
 }
 
 /** What the consumers of a worker share. */
 interface Context extends Job {
-  handlerTimeout: number;
-  signal: AbortSignal;
-  invoke(events: Event[]): Promise<void>;
-  abort(error: unknown): void;
+  supervisor: Supervisor;
 }
 
 interface Batch {
@@ -41,91 +37,82 @@ interface Batch {
   position?: Text | null;
 }
 
-const currentHandler = new AsyncLocalStorage<{ worker?: Worker }>();
-
-/** Handles events until `stop` or a permanent error, which `stop` and `join` throw. */
+/** Handles the events of a group or a projection until `stop` or a permanent error, which `stop` and `join` throw. */
 export class Worker implements AsyncDisposable {
-  readonly #job: Job;
-  readonly #stopping = new AbortController();
-  readonly #consumers: Promise<void>[];
-  #error: unknown;
+  readonly #supervisor: Supervisor;
+  readonly #isWorking: () => boolean;
+  readonly #ended: Promise<unknown>;
 
-  /** @internal */
-  constructor(job: Job, options: WorkerOptions) {
-    checkOptions(options, ["concurrency", "handlerTimeout"]);
-    const { concurrency = 1, handlerTimeout = limits.HANDLER_TIMEOUT_MS } = options;
-    const isValid = isCount(concurrency) && concurrency >= 1 && concurrency <= limits.CONCURRENCY_MAX;
-    check(isValid, `concurrency must be 1 to ${limits.CONCURRENCY_MAX}`);
-    checkCallback("the handler", job.handler);
-    if (!job.client.acceptsWorkers) throw new Closed("the store is closed");
-    this.#job = job;
-    const context: Context = {
-      ...job,
-      handlerTimeout: checkMilliseconds("handlerTimeout", handlerTimeout),
-      signal: this.#stopping.signal,
-      invoke: (events) => this.#invoke(events),
-      abort: (error) => this.#abort(error),
-    };
-    setMaxListeners(0, context.signal);
-    this.#consumers = Array.from({ length: concurrency }, () => consume(context).catch(context.abort));
-    job.client.workers.add(this);
+  /** @internal Repeats each of the steps in its own loop. */
+  constructor(supervisor: Supervisor, steps: (() => Promise<void>)[], isWorking = () => true) {
+    if (!supervisor.client.acceptsWorkers) throw new Closed("the store is closed");
+    this.#supervisor = supervisor;
+    this.#isWorking = isWorking;
+    this.#ended = Promise.all(steps.map((step) => supervisor.repeat(step).catch((error) => supervisor.stop(error))));
+    supervisor.client.workers.add(this);
   }
 
-  /** Waits for the running handlers, and gives the other events back. In a handler, it returns at once. */
-  async stop(): Promise<void> {
-    this.#abort();
-    if (currentHandler.getStore()?.worker !== this) await this.join();
+  /**
+   * It is false while the worker is stopping or stopped, its requests fail or have hung for five seconds, a handler
+   * runs beyond `handlerTimeout`, or a projection's last `position` or `commit` has failed.
+   */
+  get isHealthy(): boolean {
+    return this.#supervisor.isHealthy && this.#isWorking();
+  }
+
+  /**
+   * Waits for the running handlers, and gives the other events back. After `timeout` milliseconds, it aborts
+   * their signals and returns. In a handler, it returns at once.
+   */
+  async stop(options: { timeout?: number } = {}): Promise<void> {
+    const timeout = stopTimeout(options);
+    this.#supervisor.stop();
+    if (timeout !== undefined) {
+      const timer = after(timeout, () => this.#supervisor.quit());
+      void this.#ended.finally(() => clearTimeout(timer));
+    }
+    if (!this.#supervisor.isInHandler) await this.join();
   }
 
   /** Waits until the worker has stopped. */
   async join(): Promise<void> {
-    check(currentHandler.getStore()?.worker !== this, "a handler cannot wait for its own worker: call stop instead");
-    await Promise.all(this.#consumers);
-    this.#job.client.workers.delete(this);
-    if (this.#error) throw this.#error;
+    check(!this.#supervisor.isInHandler, "a handler cannot wait for its own worker: call stop instead");
+    await this.#ended;
+    this.#supervisor.client.workers.delete(this);
+    if (this.#supervisor.error) throw this.#supervisor.error;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
   }
-
-  async #invoke(events: Event[]): Promise<void> {
-    const { group, handler, inBatches } = this.#job;
-    const call: { worker?: Worker } = { worker: this };
-    try {
-      await currentHandler.run(call, inHandlerSpan, group, events, () => handler((inBatches ? events : events[0]) as never));
-    } finally {
-      call.worker = undefined; // A timer that the handler has left behind may wait for the worker.
-    }
-  }
-
-  #abort(error?: unknown): void {
-    this.#stopping.abort(new Closed("the worker is stopping"));
-    if (!error || error instanceof Closed || this.#error) return;
-    this.#error = error;
-    this.#job.client.logger.error(`a worker of group '${this.#job.group}' has stopped`, error);
-  }
 }
 
-async function consume(context: Context): Promise<void> {
+/** @internal */
+export function startWorker(job: Job, options: WorkerOptions): Worker {
+  checkOptions(options, ["concurrency", "handlerTimeout"]);
+  const { concurrency = 1 } = options;
+  const isValid = isCount(concurrency) && concurrency >= 1 && concurrency <= limits.CONCURRENCY_MAX;
+  check(isValid, `concurrency must be 1 to ${limits.CONCURRENCY_MAX}`);
+  checkCallback("the handler", job.handler);
+  const supervisor = new Supervisor(job.client, options.handlerTimeout, job.group);
+  return new Worker(supervisor, Array.from({ length: concurrency }, () => consumer({ ...job, supervisor })));
+}
+
+/** Returns a function that reads and handles one batch. */
+function consumer(context: Context): () => Promise<void> {
   const name = `${hostname().slice(0, 64)}-${randomBytes(8).toString("hex")}`;
   const words = [name, "BLOCK", limits.WORKER_BLOCK_MS, "WITHPOSITION", ...(context.inBatches ? ["WHOLE"] : []), ...FIELDS];
   let lease: number | undefined;
-  while (!context.signal.aborted) {
-    try {
-      lease ??= (await send<{ lease: number }>(context, "INFO", [])).lease;
-      const sentAt = performance.now();
-      const batch = await send<Batch | null>(context, "READ", words, { block: limits.WORKER_BLOCK_MS });
-      if (!batch) continue;
-      context.client.observe(batch.position?.toString());
-      const delivery: Delivery = new Delivery(context, batch, lease, sentAt);
-      await delivery.run();
-      if (delivery.isLost) lease = undefined; // An update may have shortened it.
-    } catch (error) {
-      if (!(error instanceof Unavailable)) throw error;
-      context.client.logger.warn(`failed to read group '${context.group}', retrying`, error);
-    }
-  }
+  return async () => {
+    lease ??= (await send<{ lease: number }>(context, "INFO", [])).lease;
+    const sentAt = performance.now();
+    const batch = await send<Batch | null>(context, "READ", words, { block: limits.WORKER_BLOCK_MS });
+    if (!batch) return;
+    context.client.observe(batch.position?.toString());
+    const delivery = new Delivery(context, batch, lease, sentAt);
+    await delivery.run();
+    if (delivery.isLost) lease = undefined; // An update may have shortened it.
+  };
 }
 
 /** A leased batch. */
@@ -135,8 +122,9 @@ class Delivery {
   /** The sequence of the first unfinished event. */
   #next: number;
   #acknowledged: number;
-  #handlerStartedAt = performance.now();
   #tickedAt = performance.now();
+  /** The longest time without a tick, for which the event loop must have been blocked. */
+  #longestGap = 0;
   #renewal?: Promise<void>;
 
   constructor(
@@ -161,13 +149,13 @@ class Delivery {
   }
 
   async #handle(): Promise<void> {
-    const { client, group, inBatches, signal } = this.context;
+    const { client, group, handler, inBatches, supervisor } = this.context;
     const { events, delivery, tries, next } = this.batch;
     const first = this.#next;
     const rows = events.filter((row) => !isSnapshot(row));
     for (const step of inBatches && rows.length ? [rows] : rows.map((row) => [row])) {
       const [stream, , version, sequence] = step[0]!;
-      const now = (this.#handlerStartedAt = performance.now());
+      const now = performance.now();
       if (!inBatches) this.#next = sequence;
       // After a pause or an outage, another worker may already have these events.
       // The timer is late if the handlers never return to the event loop.
@@ -176,10 +164,12 @@ class Delivery {
         if (!this.#isOver) await this.#renew();
       }
       if (this.#isOver) return;
-      if (signal.aborted) return this.#end("RELEASE", this.#next);
+      if (supervisor.isStopping) return this.#end("RELEASE", this.#next);
       try {
-        await this.context.invoke(step.map((row) => Object.assign(decodeRow(client.codec, row), { delivery })));
+        const decoded = step.map((row) => Object.assign(decodeRow(client.types, row), { delivery }));
+        await supervisor.handle(decoded, (context) => handler((inBatches ? decoded : decoded[0]) as never, context));
       } catch (error) {
+        if (supervisor.hasQuit) return;
         client.logger.error(`failed to handle group '${group}' from version ${version} of '${stream}'`, error);
         if (error instanceof Park && !inBatches) return this.#end("PARK", sequence, error.message.toWellFormed() || "Park");
         // The batch counts the tries of its first event only.
@@ -191,12 +181,11 @@ class Delivery {
   }
 
   #tick(): void {
-    const now = (this.#tickedAt = performance.now());
+    const now = performance.now();
+    this.#longestGap = Math.max(this.#longestGap, now - this.#tickedAt);
+    this.#tickedAt = now;
     if (this.#isOver || this.#renewal) return;
-    const isOverdue = now - this.#handlerStartedAt > this.context.handlerTimeout;
-    const age = now - this.renewedAt;
-    if (this.#next > this.#acknowledged || (!isOverdue && age > this.lease / 3)) void this.#renew();
-    else if (age > this.lease) this.#abandon("the handler has exceeded handlerTimeout");
+    if (this.#next > this.#acknowledged || now - this.renewedAt > this.lease / 3) void this.#renew();
   }
 
   #renew(): Promise<void> {
@@ -209,8 +198,8 @@ class Delivery {
       })
       .catch((error: unknown) => {
         // A stopping worker does not retry requests, but its handler still needs the next renewal.
-        if (error instanceof Closed && this.context.signal.aborted) return;
-        if (!isLoss(error)) this.context.abort(error);
+        if (error instanceof Closed && this.context.supervisor.isStopping) return;
+        if (!isLoss(error)) this.context.supervisor.stop(error);
         if (!this.#isOver) this.#abandon(error);
       })
       .finally(() => (this.#renewal = undefined)));
@@ -228,7 +217,13 @@ class Delivery {
 
   #abandon(cause: unknown): void {
     this.#isOver = this.isLost = true;
-    this.context.client.logger.warn(`a batch of group '${this.context.group}' will be delivered again`, cause);
+    const { client, group, supervisor } = this.context;
+    if (supervisor.hasQuit) return;
+    const gap = Math.round(Math.max(this.#longestGap, performance.now() - this.#tickedAt));
+    const why = gap < this.lease / 2 ? "" :
+      `, because the event loop was blocked for ${gap} ms and the lease of ${this.lease} ms could not be renewed: ` +
+      "move synchronous work from the handler to a worker thread, or raise the group's lease";
+    client.logger.warn(`a batch of group '${group}' will be delivered again${why}`, cause);
   }
 
   #send(subcommand: string, words: Word[]): Promise<unknown> {
@@ -237,10 +232,8 @@ class Delivery {
   }
 }
 
-function send<T>(
-  { client, group, signal }: Context, subcommand: string, words: Word[], options: { block?: number; target?: number } = {},
-): Promise<T> {
-  return client.request(["EGROUP", subcommand, group, ...words], { ...options, signal, isWorker: true });
+function send<T>({ group, supervisor }: Context, subcommand: string, words: Word[], options?: RequestOptions): Promise<T> {
+  return supervisor.request(["EGROUP", subcommand, group, ...words], options);
 }
 
 /** Whether an error ends only the delivery, and not the worker. */

@@ -4,8 +4,8 @@ import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { check, checkName, checkOptions, isCount } from "./checks.js";
 import { keyWords, type Client, type Scope } from "./client.js";
-import type { FullCodec } from "./codec.js";
 import { Denied, DuplicateId, Invalid } from "./errors.js";
+import type { EventTypes } from "./event-types.js";
 import { decodeMetadata, encode, FIELDS, type Encoded, type Page, type Row } from "./events.js";
 import { WRITE_ID_BYTES_MAX } from "./limits.js";
 import type { Text } from "./link.js";
@@ -57,7 +57,7 @@ export function write({ client, key }: Scope, request: Write): Promise<Receipt> 
   // connection, so in a pipeline each would wait for the fsync of the one before it.
   const isAlone = key !== undefined &&
     (events.some(({ stream }) => !expected?.has(stream)) || [...(expected?.values() ?? [])].includes("empty"));
-  const options = { target: key ?? events[0]!.stream, writeId: id, timeout, isAlone };
+  const options = { target: key ?? events[0]!.stream, writeId: id, timeout, use: isAlone ? ("alone" as const) : undefined };
   return client.request<WriteReply>(words, options).then((reply) => toReceipt(client, id, reply));
 }
 
@@ -70,7 +70,7 @@ export async function append(
   const isValid = expect === undefined || expect === "empty" || expect === "exists" || isCount(expect);
   check(isValid, "expect must be a version, 'empty' or 'exists'");
   const id = writeId(options.id);
-  const events = encode(client.codec, stream, given, currentTrace());
+  const events = encode(client.types, stream, given, currentTrace());
   check(events.length, "the array of events is empty: append at least one");
   try {
     return await write(scope, { id, expected: expect === undefined ? undefined : new Map([[stream, expect]]), events });
@@ -113,23 +113,23 @@ async function hasEvents({ client, key }: Scope, stream: string, reply: WriteRep
     const words = ["ESCAN", stream, ...span, ...keyWords(key), ...FIELDS];
     const page = await client.request<Page<Row>>(words, { target: key ?? stream });
     if (page.trimmed || !(page.events.length || page.has_more)) return false;
-    for (const row of page.events) if (!isSame(client.codec, row, events[count++]!)) return false;
+    for (const row of page.events) if (!isSame(client.types, row, events[count++]!)) return false;
   }
   return true;
 }
 
-function isSame(codec: FullCodec, [, type, , , , , , metadata, payload, tags]: Row, event: Encoded): boolean {
-  if (`${type}` !== event.type) return false;
+function isSame(types: EventTypes, [, type, , , , , , metadata, payload, tags]: Row, event: Encoded): boolean {
+  if (types.newest(`${type}`) !== types.newest(event.type)) return false;
   if (!payload) return true; // The server does not compare erased content either.
   if (!isDeepStrictEqual(new Set(tags?.map(String)), new Set(event.tags))) return false;
   const untraced = (bytes: Buffer | null): object => ({ ...decodeMetadata(bytes), traceparent: "", tracestate: "" });
   if (!isDeepStrictEqual(untraced(metadata), untraced(Buffer.from(event.metadata)))) return false;
   const own = Buffer.from(event.payload);
-  if (payload.equals(own)) return true;
-  // Equal data can have other bytes, such as another order of keys.
+  if (`${type}` === event.type && payload.equals(own)) return true;
+  // Equal data can have other bytes, such as another order of keys or an old type.
   try {
-    const data = codec.decode(event.type, payload);
-    return data !== undefined && isDeepStrictEqual(data, codec.decode(event.type, own));
+    const data = types.decode(event.stream, `${type}`, payload);
+    return data !== undefined && isDeepStrictEqual(data, types.decode(event.stream, event.type, own));
   } catch {
     return false;
   }

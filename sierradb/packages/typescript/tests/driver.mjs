@@ -1,5 +1,7 @@
 // The driver for the shared scenarios. docs/internals/packages.md describes its protocol.
 
+import { Buffer } from "node:buffer";
+import { execFile } from "node:child_process";
 import { stdin, stdout } from "node:process";
 import { createInterface } from "node:readline";
 import { connect, Park, SierraError } from "sierradb";
@@ -12,15 +14,28 @@ class Rejected extends Error {
   name = "Rejected";
 }
 
-let store, iterator, group, worker, receipt, handled, release, runs;
+const reversed = {
+  encode: (_, data) => Buffer.from(JSON.stringify(data)).reverse(),
+  decode(type, payload) {
+    const data = reversed.decodeState(type, payload);
+    return ["Deposited", "Withdrawn", "Credited"].includes(type) ? data : undefined;
+  },
+  encodeState: (schema, state) => reversed.encode(schema, state),
+  decodeState: (_, payload) => JSON.parse(Buffer.from(payload).reverse()),
+};
+
+let store, iterator, group, view, table, worker, receipt, handled, release, runs;
 
 const calls = {
-  async connect({ addresses, ...options }) {
+  async connect({ addresses, codec, upgrades, ...options }) {
     await shutDown();
-    store = await connect(addresses, { events: ["Deposited", "Withdrawn"], ...options });
+    // Without a list of events, every type reaches the codec.
+    Object.assign(options, codec ? { codec: reversed } : { events: ["Deposited", "Withdrawn"] });
+    if (upgrades) options.upgrades = { Credited: ["Deposited", ({ cents }) => ({ amount: cents / 100 })] };
+    store = await connect(addresses, options);
     return store.databaseId;
   },
-  close: () => store.close(),
+  close: (options) => store.close(options),
   call: ({ words }, store) => store.call(...words),
   append: async ({ stream, events, ...options }, store) => (receipt = await store.append(stream, events, options)),
   async transact({ decide, ...options }, store) {
@@ -29,7 +44,7 @@ const calls = {
   },
   written: ({ id, ...options }, store) => store.written(id, options),
   erase: ({ stream, ...options }, store) => store.erase(stream, options),
-  load: ({ stream, snapshot }, store) => store.load(account(snapshot), stream),
+  load: ({ stream, model, ...options }, store) => store.load((model === "ledger" ? ledger : account)(options), stream),
   read: ({ stream, count, pages, ...options }, store) => open(store.read(stream, options), pages, count),
   read_all: ({ count, pages, ...options }, store) => open(store.readAll(options), pages, count),
   async next({ count = Infinity }) {
@@ -43,12 +58,22 @@ const calls = {
   update: (settings) => group.update(settings),
   seek: ({ to, ...options }) => group.seek(typeof to === "number" ? new Date(to) : to, options),
   retry: ({ stream, ...options }) => group.retry(stream, options),
-  wait: (options) => group.wait(receipt, options),
+  wait: ({ projection, position, ...options }) => (projection ? view : group).wait(position ?? receipt, options),
   start: ({ script, ...options }) => void (worker = group.start(handler(script), options)),
   start_batches: ({ script, ...options }) => void (worker = group.startBatches(handler(script), options)),
+  projection({ mark = null, positionCommand, commitCommand, ...filter }, store) {
+    const own = (table = { mark, events: [], commitCommand });
+    view = store.projection({ ...filter, position: () => (positionCommand ? run(positionCommand) : own.mark) });
+  },
+  start_projection: ({ script, ...options }) => void (worker = view.start(committer(table, handler(script)), options)),
+  projected({ mark }) {
+    if (mark !== undefined) Object.assign(table, { mark, events: [] });
+    return { mark: table.mark, events: table.events };
+  },
+  healthy: () => worker.isHealthy,
   handled: () => handled,
   release: () => release?.(),
-  stop: () => worker.stop(),
+  stop: (options) => worker.stop(options),
   join: () => worker.join(),
 };
 
@@ -71,9 +96,26 @@ async function shutDown() {
   await Promise.allSettled([store?.close()]);
 }
 
-function account(snapshot) {
-  const evolve = (balance, { type, data }) => balance + (type === "Deposited" ? data.amount : -data.amount);
-  return { initial: () => 0, evolve, snapshot };
+function change({ type, data }) {
+  return type === "Deposited" ? data.amount : -data.amount;
+}
+
+function account({ snapshot, erased }) {
+  const evolve = (balance, event) => balance + change(event);
+  return { initial: () => 0, evolve, snapshot, erased: erased ? (balance) => balance : undefined };
+}
+
+function ledger({ snapshot, erased }) {
+  function evolve(state, event) {
+    state.balance += change(event);
+    state.entries.push(change(event));
+    return state;
+  }
+  function note(state, type) {
+    state.erased.push(type);
+    return state;
+  }
+  return { initial: () => ({ balance: 0, entries: [], erased: [] }), evolve, snapshot, erased: erased ? note : undefined };
 }
 
 function open(reader, pages, count) {
@@ -84,11 +126,11 @@ function open(reader, pages, count) {
 async function act(tx, actions) {
   const numbers = [];
   runs.push(numbers);
-  for (const { do: action, stream, snapshot, atLeast, events, ...filter } of actions.map(toOptions)) {
-    if (action === "load") numbers.push(await tx.load(account(snapshot), stream));
+  for (const { do: action, stream, snapshot, erased, atLeast, events, uuid, ...filter } of actions.map(toOptions)) {
+    if (action === "load") numbers.push(await tx.load(account({ snapshot, erased }), stream));
     if (action === "query") numbers.push((await tx.query(filter)).length);
     if (action === "require_none") tx.requireNone(filter);
-    if (action === "append") tx.append(stream, events);
+    if (action === "append") tx.append(uuid ? stream + tx.uuid() : stream, events);
     if (action === "reject" || numbers.at(-1) < atLeast) throw new Rejected();
   }
 }
@@ -103,6 +145,21 @@ function handler(script = []) {
     if (word === "hold" || word === "stop") await released;
     if (word === "stop") await worker.stop();
   };
+}
+
+function committer(own, handle) {
+  return async (events, old, next) => {
+    await handle(events);
+    if (own.commitCommand) await run(own.commitCommand, JSON.stringify({ events: toReply(events), old, new: next }));
+    else if (own.mark === old) Object.assign(own, { mark: next, events: [...own.events, ...events] });
+  };
+}
+
+function run([program, ...words], input) {
+  return new Promise((resolve, reject) => {
+    const child = execFile(program, words, (error, output) => (error ? reject(error) : resolve(output.trim())));
+    child.stdin.on("error", () => {}).end(input); // The exit code tells whether it has failed.
+  });
 }
 
 function toOptions({ filters, events, ...given }) {

@@ -11,7 +11,7 @@ async function withdraw(tx: Transaction<Paid>) {
 }
 
 await using server = await startServer();
-await using store = await connect<Paid>(server.address);
+await using store = await connect<Paid>(server.address, { events: ["Paid"] });
 await store.append("account-ada", { type: "Paid", data: { amount: 100 } });
 await store.transact(withdraw, { id: "request-1" });
 await store.transact(withdraw, { id: "request-1" }); // A repeated request stores nothing.

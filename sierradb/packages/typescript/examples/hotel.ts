@@ -1,0 +1,65 @@
+// A hotel whose events change: an upgrade, repeatable ids, a read model in SQLite and an erasure.
+// It runs against a throw-away server.
+
+import sqlite from "node-sqlite3-wasm";
+import { connect, type EventOf, type Model } from "sierradb";
+import { startServer } from "sierradb/testing";
+import { z } from "zod";
+
+await using server = await startServer({ keyRule: "single" });
+const addresses = [server.address];
+
+{
+  await using store = await connect(addresses, { events: { RoomBooked: z.object({ room: z.int() }) } });
+  await store.append("booking-old", { type: "RoomBooked", data: { room: 7 } });
+}
+
+const events = { BookingPlaced: z.object({ room: z.int(), currency: z.string() }) };
+await using store = await connect(addresses, {
+  events,
+  upgrades: { RoomBooked: ["BookingPlaced", (old: { room: number }) => ({ ...old, currency: "EUR" })] },
+});
+for await (const { type, data } of store.read("booking-old")) console.log(`${type} ${data.room} ${data.currency}`);
+
+const book = (request: string, room: number) =>
+  store.transact(async (tx) => {
+    const bookings = await tx.query({ type: "BookingPlaced" });
+    if (bookings.some((it) => !it.isErased && it.data.room === room)) throw new Error(`room ${room} is taken`);
+    tx.append(`booking-${tx.uuid()}`, { type: "BookingPlaced", data: { room, currency: "EUR" } });
+  }, { id: `book/${request}` });
+
+await book("a", 7).catch((error: Error) => console.log(error.message));
+const first = await book("b", 8);
+const receipt = await book("b", 8);
+console.log(`${Object.keys({ ...first.versions, ...receipt.versions }).length} booking`);
+
+const db = new sqlite.Database(":memory:");
+db.exec(`
+  CREATE TABLE bookings (stream TEXT PRIMARY KEY, room INTEGER);
+  CREATE TABLE progress (mark TEXT);
+  INSERT INTO progress VALUES ('');
+`);
+const view = store.projection({ prefix: "booking-", position: () => db.get("SELECT mark FROM progress")!.mark as string });
+const worker = view.start((events, old, next) => {
+  db.exec("BEGIN");
+  try {
+    if (!db.run("UPDATE progress SET mark = ? WHERE mark = ?", [next, old]).changes) return;
+    for (const it of events) if (!it.isErased) db.run("INSERT INTO bookings VALUES (?, ?)", [it.stream, it.data.room]);
+    db.exec("COMMIT");
+  } finally {
+    if (db.inTransaction) db.exec("ROLLBACK");
+  }
+});
+await view.wait(receipt);
+
+for (const { stream, room } of db.all("SELECT * FROM bookings ORDER BY room")) console.log(`${stream} ${room}`);
+await worker.stop();
+db.close();
+
+await store.erase("booking-old");
+const erasedCount: Model<number, EventOf<typeof events>> = {
+  initial: () => 0,
+  evolve: (count) => count,
+  erased: (count) => count + 1,
+};
+console.log(`${(await store.load(erasedCount, "booking-old")).state} erased`);

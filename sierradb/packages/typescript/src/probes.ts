@@ -1,0 +1,45 @@
+// Tells a frozen node from a slow one, by asking all addresses for a sign of life while a request is silent.
+
+import type { Address } from "./address.js";
+import * as limits from "./limits.js";
+import type { Link, Watcher } from "./link.js";
+
+interface Answer {
+  address: Address;
+  at: number;
+}
+
+export class Probes {
+  /** The last answer of each node to any request, by its `peer_id`. */
+  readonly #answers = new Map<string, Answer>();
+  #startedAt = -Infinity;
+
+  /** `probeAll` replaces the probes that are still in flight. */
+  constructor(private readonly probeAll: (silentPeer: string) => void) {}
+
+  record({ peer, address }: Link): void {
+    if (this.#answers.size > limits.PEERS_MAX) this.#answers.clear();
+    this.#answers.set(peer, { address, at: performance.now() });
+  }
+
+  /** Calls `leave` with another node's address if that answers within `patience`, and the node of `link` does not. */
+  watcher(link: Link, block: number, patience: number, leave: (address: Address) => void): Watcher {
+    const threshold = Math.min(limits.PROBE_AFTER_MS + block, limits.PROBE_INTERVAL_MS);
+    let probedAt: number | undefined;
+    return (silence, observedSince) => {
+      const now = performance.now();
+      const answeredAt = this.#answers.get(link.peer)?.at ?? -Infinity;
+      if (probedAt !== undefined && (probedAt < observedSince || probedAt <= answeredAt)) probedAt = undefined;
+      if (silence < threshold || now - answeredAt < limits.PROBE_AFTER_MS) return;
+      if (probedAt !== undefined && now - probedAt >= patience) {
+        for (const { address, at } of this.#answers.values()) if (at >= probedAt) return leave(address);
+        probedAt = undefined;
+      }
+      if (now - this.#startedAt >= limits.PROBE_INTERVAL_MS) {
+        this.#startedAt = now;
+        this.probeAll(link.peer);
+      }
+      if (this.#startedAt >= observedSince && this.#startedAt > answeredAt) probedAt ??= this.#startedAt;
+    };
+  }
+}

@@ -1,0 +1,131 @@
+// Finds and saves the snapshots of a stream, which all models keep together in one other stream.
+//
+// If a model can apply erased events, any erasure may change its state. So its stored schema names the last erasure
+// notice of the stream's key, and a snapshot with another one is outdated.
+
+import { debug, keyWords, type Scope } from "./client.js";
+import { decodeState, encodeState } from "./codec.js";
+import { Conflict, Denied } from "./errors.js";
+import { NOTICE_TYPE } from "./event-types.js";
+import { SNAPSHOT_PREFIX, SNAPSHOT_TYPE, type Page } from "./events.js";
+import * as limits from "./limits.js";
+import type { Text } from "./link.js";
+import type { Version, Word } from "./types.js";
+import { write, writeId } from "./write.js";
+
+const AFTER_ERASURE = " after-erasure=";
+const HEADER = ["stream_version", "event_name", "metadata"];
+
+type Row = [version: number, type: Text, metadata: Buffer | null, payload?: Buffer | null];
+type StreamInfo = { partition_key: Text; stream_version: number; last_event_id?: Text | null } | null;
+
+/** The state of a stream after the event with this version and id. */
+export interface Snapshot<S> {
+  state: S;
+  version: number;
+  eventId?: string;
+}
+
+export class Snapshots<S> {
+  /** The schema with which a snapshot is up to date. */
+  schema: string;
+  /** The model's newest snapshot, which can be outdated. */
+  newest?: Snapshot<S> & { schema: string };
+  readonly #stream: string;
+  #version: Version = "empty";
+
+  private constructor(
+    private readonly scope: Scope, stream: string, private readonly name: string, private readonly followsErasures: boolean,
+  ) {
+    this.#stream = SNAPSHOT_PREFIX + stream;
+    this.schema = name;
+  }
+
+  /** Returns undefined if the stream has no snapshots that this load can use. */
+  static async open<S>(scope: Scope, stream: string, name: string, followsErasures: boolean): Promise<Snapshots<S> | undefined> {
+    if (Buffer.byteLength(SNAPSHOT_PREFIX + stream) > limits.STREAM_BYTES_MAX) return undefined;
+    const snapshots = new Snapshots<S>(scope, stream, name, followsErasures);
+    if (followsErasures && !(await snapshots.#readLastErasure(stream))) return undefined;
+    try {
+      await snapshots.#readNewest();
+      return snapshots;
+    } catch (error) {
+      if (!(error instanceof Denied)) throw error;
+      debug("loading without a snapshot: %s", error.message);
+      return undefined;
+    }
+  }
+
+  async save({ state, version, eventId }: Snapshot<S>): Promise<void> {
+    const { client } = this.scope;
+    const stream = this.#stream;
+    const problem = `failed to save a snapshot with the schema '${this.name}' in stream '${stream}'`;
+    let payload;
+    try {
+      payload = encodeState(client.codec, this.name, state);
+    } catch (error) {
+      return client.warnings.once("state", this.name, problem, error);
+    }
+    try {
+      const event = { stream, type: SNAPSHOT_TYPE, payload, metadata: `${version} ${eventId} ${this.schema}`, tags: [] };
+      await write(this.scope, { id: writeId(), expected: new Map([[stream, this.#version]]), events: [event], timeout: 0 });
+    } catch (error) {
+      // It is normal that another load is faster, or that the user may only read.
+      if (error instanceof Conflict || error instanceof Denied) debug("failed to save a snapshot: %s", error.message);
+      else client.logger.warn(problem, error);
+    }
+  }
+
+  /** Returns false if the stream is empty, or if the user may not know. */
+  async #readLastErasure(stream: string): Promise<boolean> {
+    const { client, key } = this.scope;
+    const options = { target: key ?? stream };
+    try {
+      const info = await client.request<StreamInfo>(["ESINFO", stream, ...keyWords(key)], options);
+      if (!info) return false;
+      const words = ["ESINFO", `${NOTICE_TYPE}.${info.partition_key}`, "PARTITION_KEY", info.partition_key];
+      const notices = await client.request<StreamInfo>(words, options);
+      if (notices) this.schema += `${AFTER_ERASURE}${notices.last_event_id ?? notices.stream_version}`;
+      return true;
+    } catch (error) {
+      if (!(error instanceof Denied)) throw error;
+      const problem = `the model '${this.name}' loads without snapshots, because it may not look for erasures`;
+      client.warnings.once("esinfo", this.name, problem, `allow the user ESINFO, also on the streams ${NOTICE_TYPE}.*`);
+      return false;
+    }
+  }
+
+  async #readNewest(): Promise<void> {
+    const page = await this.#scan(["+", "-", "COUNT", 1], "payload");
+    let [row] = page.events;
+    this.#version = row?.[0] ?? (page.trimmed ? page.trimmed - 1 : "empty");
+    if (row?.[3] && row[0] > 0 && !this.#headerOf(row)) {
+      // An erased snapshot has no metadata, and the older ones may hold what was erased.
+      const { events } = await this.#scan(["+", "-", "COUNT", limits.SNAPSHOT_SEARCH]);
+      row = events.find((each) => !each[2]?.length || this.#headerOf(each));
+      if (row?.[2]?.length) [row] = (await this.#scan([row[0], row[0]], "payload")).events;
+    }
+    const header = row && this.#headerOf(row);
+    if (!header || !row?.[3]) return;
+    const { client } = this.scope;
+    try {
+      const state = decodeState(client.codec, this.name, row[3]) as S | undefined;
+      if (state !== undefined) this.newest = { ...header, state };
+    } catch (error) {
+      client.warnings.once("snapshot", this.name, `failed to decode the snapshot in stream '${this.#stream}'`, error);
+    }
+  }
+
+  /** Returns undefined for the snapshot of another model. */
+  #headerOf([, type, metadata]: Row): { version: number; eventId?: string; schema: string } | undefined {
+    const [, version, eventId, schema] = /^(\d{1,15}) (\S+) (.*)/s.exec(`${metadata}`) ?? [];
+    const isOwn = schema === this.name || (this.followsErasures && schema?.startsWith(this.name + AFTER_ERASURE));
+    return isOwn && `${type}` === SNAPSHOT_TYPE ? { version: Number(version), eventId, schema: schema! } : undefined;
+  }
+
+  #scan(span: Word[], ...more: string[]): Promise<Page<Row>> {
+    const { client, key } = this.scope;
+    const words = ["ESCAN", this.#stream, ...span, ...keyWords(key), "FIELDS", HEADER.length + more.length, ...HEADER, ...more];
+    return client.request(words, { target: key ?? this.#stream });
+  }
+}

@@ -1,0 +1,147 @@
+// Runs the application's functions for a worker of a group or of a projection: it limits their time, tracks
+// the worker's health, and ends its work when the worker stops.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { checkMilliseconds } from "./checks.js";
+import type { Client, RequestOptions } from "./client.js";
+import { Closed, Unavailable } from "./errors.js";
+import * as limits from "./limits.js";
+import { after } from "./signals.js";
+import { inHandlerSpan } from "./tracing.js";
+import type { Event, HandlerContext, Word } from "./types.js";
+
+const currentCall = new AsyncLocalStorage<{ supervisor?: Supervisor }>();
+
+/** Its name becomes the reason of the failed try. */
+export class HandlerTimeout extends Error {
+  override readonly name = "HandlerTimeout";
+}
+
+export class Supervisor {
+  /** The error that has stopped the worker. */
+  error: unknown;
+  readonly subject: string;
+  readonly #handlerTimeout: number;
+  readonly #stopping = new AbortController();
+  readonly #quitting = new AbortController();
+  /** Each function gives up one running call. */
+  readonly #calls = new Set<(reason: Error) => void>();
+  readonly #requests = new Set<{ startedAt: number }>();
+  #lastRequestFailed = false;
+  #abandonedCount = 0;
+
+  /** A projection has no `group`. */
+  constructor(readonly client: Client, handlerTimeout: number = limits.HANDLER_TIMEOUT_MS, private readonly group?: string) {
+    this.#handlerTimeout = checkMilliseconds("handlerTimeout", handlerTimeout);
+    this.subject = group === undefined ? "a projection" : `group '${group}'`;
+  }
+
+  get isStopping(): boolean {
+    return this.#stopping.signal.aborted;
+  }
+
+  get hasQuit(): boolean {
+    return this.#quitting.signal.aborted;
+  }
+
+  /** Whether the caller runs within one of this worker's handlers. */
+  get isInHandler(): boolean {
+    return currentCall.getStore()?.supervisor === this;
+  }
+
+  get isHealthy(): boolean {
+    const [oldest] = this.#requests;
+    const isStuck = oldest && performance.now() - oldest.startedAt >= limits.UNHEALTHY_AFTER_MS;
+    return !(this.isStopping || isStuck || this.#lastRequestFailed || this.#abandonedCount);
+  }
+
+  /** Lets the running handlers and requests finish. */
+  stop(error?: unknown): void {
+    this.#stopping.abort(new Closed("the worker is stopping"));
+    if (!error || error instanceof Closed || this.error) return;
+    this.error = error;
+    this.client.logger.error(`a worker of ${this.subject} has stopped`, error);
+  }
+
+  /** Gives up the running handlers and requests of a stopping worker, and sends nothing more. */
+  quit(): void {
+    if (this.hasQuit) return;
+    const reason = new Closed("the worker did not stop within the timeout");
+    this.#quitting.abort(reason);
+    for (const abandon of this.#calls) abandon(reason);
+    this.client.logger.warn(
+      `a worker of ${this.subject} did not stop within the timeout`,
+      "its handlers may still be running, and their events will be delivered again",
+    );
+  }
+
+  pause(milliseconds: number): Promise<void> {
+    return this.client.pause(milliseconds, this.#stopping.signal);
+  }
+
+  /** Repeats `step` until the worker stops. It outlasts outages, and pauses while too many handlers hang. */
+  async repeat(step: () => Promise<void>): Promise<void> {
+    while (!this.isStopping) {
+      try {
+        await (this.#abandonedCount < limits.ABANDONED_HANDLERS_MAX ? step() : this.pause(limits.POLL_MS));
+      } catch (error) {
+        if (!(error instanceof Unavailable)) throw error;
+        this.client.logger.warn(`failed to read ${this.subject}, retrying`, error);
+      }
+    }
+  }
+
+  async request<T>(words: Word[], options: RequestOptions = {}): Promise<T> {
+    const request = { startedAt: performance.now() };
+    const signals = { signal: this.#quitting.signal, stopping: this.#stopping.signal };
+    this.#requests.add(request);
+    try {
+      const reply = await this.client.request<T>(words, { ...options, ...signals, use: "worker" });
+      this.#lastRequestFailed = false;
+      return reply;
+    } catch (error) {
+      this.#lastRequestFailed = true;
+      throw error;
+    } finally {
+      this.#requests.delete(request);
+    }
+  }
+
+  /** Does `call` in a span that links to the writers of the events. */
+  handle(events: readonly Event[], handler: (context: HandlerContext) => unknown): Promise<unknown> {
+    return inHandlerSpan(this.group, events, () => this.call(handler));
+  }
+
+  /** Waits for a function of the application until `handlerTimeout` or `quit`. A later result is ignored. */
+  call<T>(callback: (context: HandlerContext) => T): Promise<Awaited<T>> {
+    return new Promise((resolve, reject) => {
+      this.#quitting.signal.throwIfAborted();
+      const call: { supervisor?: Supervisor } = { supervisor: this };
+      const controller = new AbortController();
+      const abandon = (reason: Error): void => {
+        end();
+        this.#abandonedCount++;
+        reject(reason);
+        controller.abort(reason);
+      };
+      const end = (): boolean => {
+        clearTimeout(timer);
+        return this.#calls.delete(abandon);
+      };
+      const timer = after(this.#handlerTimeout, () => {
+        const problem = `the handler has not finished within ${this.#handlerTimeout} ms`;
+        abandon(new HandlerTimeout(`${problem}: pass its signal to the calls that can hang, or raise handlerTimeout`));
+      });
+      this.#calls.add(abandon);
+      // Node.js creates a signal when it is first used, which most handlers never do.
+      const context = { get signal() { return controller.signal; } };
+      currentCall
+        .run(call, async (): Promise<Awaited<T>> => await callback(context))
+        .finally(() => {
+          call.supervisor = undefined; // A timer that the handler has left behind may wait for the worker.
+          if (!end()) this.#abandonedCount--;
+        })
+        .then(resolve, reject);
+    });
+  }
+}
