@@ -14,12 +14,14 @@ export const TIMER_MAX_MS = 2 ** 31 - 1;
 export const CONNECT_MS = 1000;
 // A request is denied once every address has refused a certificate this often. A load balancer hides several nodes.
 export const CERTIFICATE_REFUSALS = 5;
-// A waiting request looks for traffic this often. A check that comes much later means a blocked event loop.
+// A waiting request looks for traffic this often. A check that is late counts as at most the second time.
 export const SILENCE_STEP_MS = 100;
-export const BLOCKED_LOOP_MS = 500;
+export const SILENCE_STEP_MAX_MS = 200;
 // After this much silence, all addresses are probed. Probes repeat after the interval, which is also their time to answer.
 export const PROBE_AFTER_MS = 500;
 export const PROBE_INTERVAL_MS = 1000;
+// A silent probe ends in time for the next one.
+export const PROBE_TIMEOUT_MS = 900;
 // TCP starts to check an idle connection after this time, as in node-redis.
 export const KEEP_ALIVE_MS = 30_000;
 // With more nodes, their last answers are forgotten.

@@ -1,11 +1,12 @@
 // One connection of node-redis, and the translation of its errors.
 
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import { once } from "node:events";
 import { Socket } from "node:net";
-import { createClient, ErrorReply, RESP_TYPES } from "@redis/client";
+import { ErrorReply, RedisClient, RESP_TYPES } from "@redis/client";
 import type { Address } from "./address.js";
 import { Conflict, Denied, DuplicateId, Invalid, NotFound, OutcomeUnknown, Unavailable } from "./errors.js";
-import { BLOCKED_LOOP_MS, KEEP_ALIVE_MS, SILENCE_STEP_MS } from "./limits.js";
+import { KEEP_ALIVE_MS, SILENCE_STEP_MAX_MS, SILENCE_STEP_MS } from "./limits.js";
 import type { Expect, Version } from "./types.js";
 
 const WRONG_VERSION = /^current stream version is (\w+) but expected (\w+) for partition key \S+ and stream id (.*)/s;
@@ -13,11 +14,15 @@ const BROKEN_CONDITION = /^event (\d+) of partition /;
 // DECRYPT_ERROR means a wrong signature, for example from an old CA with the same name.
 const REFUSED_CERTIFICATE = /CERT|UNABLE_TO_VERIFY|UNKNOWN_CA|INVALID_CA|INVALID_PURPOSE|ALERT_DECRYPT_ERROR/;
 
+// The `createClient` of node-redis builds a new class whenever the address changes, which takes tens of milliseconds.
+const PROTOCOL = { RESP: 3 } as const;
+const createClient = RedisClient.factory(PROTOCOL);
+
 /** A string in a reply. Bulk strings are buffers, because payloads can have any bytes. */
 export type Text = string | Buffer;
 
-/** Learns for how many milliseconds a connection has been silent, and since when that was observed without a gap. */
-export type Watcher = (silence: number, observedSince: number) => void;
+/** Learns for how many milliseconds a connection has been silent. */
+export type Watcher = (silence: number) => void;
 
 /** One of the two sides has refused the other's certificate. */
 export class CertificateRefused extends Denied {}
@@ -44,7 +49,7 @@ export class Link {
     // A silent reconnect would skip the check of the database id.
     const options = { socket: this.#socket, connectTimeout: 0, reconnectStrategy: false, signal: this.#closing.signal } as const;
     this.#redis = createClient({
-      RESP: 3,
+      ...PROTOCOL,
       username: address.username,
       password: address.password,
       socket: { ...address.socket, ...options },
@@ -93,19 +98,16 @@ export class Link {
     let received = this.#socket?.bytesRead ?? 0;
     let unsent = 0;
     let checkedAt = performance.now();
-    let observedSince = checkedAt;
     this.#timer = setInterval(() => {
       const now = performance.now();
       // Timers run before sockets are read, so a reply may be waiting behind a blocked event loop.
-      const isBlocked = now - checkedAt > BLOCKED_LOOP_MS;
-      this.silence += isBlocked ? Math.min(step, limit / 2) : now - checkedAt;
+      this.silence += Math.min(now - checkedAt, SILENCE_STEP_MAX_MS, limit / 2);
       checkedAt = now;
       // Node.js has no public count of the bytes that the kernel has yet to accept.
       const [bytesRead, queued] = [this.#socket?.bytesRead ?? 0, this.#socket?._handle?.writeQueueSize ?? 0];
       if (bytesRead !== received || queued !== unsent) [received, unsent, this.silence] = [bytesRead, queued, 0];
-      if (isBlocked || !this.silence) observedSince = now;
       if (this.silence >= limit) this.giveUp("timeout");
-      else watcher?.(this.silence, observedSince);
+      else watcher?.(this.silence);
     }, step);
   }
 
@@ -127,9 +129,11 @@ export class Link {
   }
 
   /** node-redis hides its socket, and accepts another one only for TLS. Node.js announces a plain one. */
-  #connect(): Promise<unknown> {
+  async #connect(): Promise<unknown> {
     if (this.#socket) {
-      this.#socket.setNoDelay().setKeepAlive(true, KEEP_ALIVE_MS).connect(this.address.socket.port, this.address.socket.host);
+      const { port, host } = this.address.socket;
+      // A connecting socket can change its handle when it tries the next IP address, so TLS must not have it yet.
+      await once(this.#socket.setNoDelay().setKeepAlive(true, KEEP_ALIVE_MS).connect(port, host), "connect");
       return this.#redis.connect();
     }
     const remember = (message: unknown): unknown => (this.#socket = (message as { socket: Socket }).socket);

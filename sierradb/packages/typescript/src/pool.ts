@@ -54,7 +54,7 @@ export class Pool {
   readonly #idle: Link[] = [];
   readonly #polling = new Set<Link>();
   readonly #queues = new Map<Address | undefined, Queue>();
-  readonly #probing = new Set<Link>();
+  readonly #probing = new Map<Address, Link>();
   readonly #blockingSlots = {
     follow: new Slots(limits.BLOCKING_CONNECTIONS_MAX),
     wait: new Slots(limits.BLOCKING_CONNECTIONS_MAX),
@@ -98,7 +98,7 @@ export class Pool {
   close(): void {
     this.#isClosed = true;
     this.closeIdle();
-    for (const link of [...this.#polling, ...this.#probing]) link.close();
+    for (const link of [...this.#polling, ...this.#probing.values()]) link.close();
   }
 
   closeIdle(isAffected: (link: Link) => boolean = () => true): void {
@@ -143,28 +143,28 @@ export class Pool {
   }
 
   #probeAll(silentPeer: string): void {
-    for (const link of this.#probing) link.close();
     // A probe that fails is simply no answer.
     if (!this.#isClosed) for (const address of this.addresses) this.#probe(address, silentPeer).catch(() => {});
   }
 
   async #probe(address: Address, silentPeer: string): Promise<void> {
+    if (this.#probing.has(address)) return;
     // Only a new connection can reach another node behind a load balancer.
     const isOnlyAddress = this.addresses.length === 1;
     const link = (!isOnlyAddress && this.#takeIdle(address)) || new Link(address);
-    this.#probing.add(link);
+    this.#probing.set(address, link);
     try {
       if (link.isOpen) {
-        link.watch(limits.PROBE_INTERVAL_MS);
+        link.watch(limits.PROBE_TIMEOUT_MS);
         await link.send(["HELLO", "3"]);
         this.probes.record(link);
       } else {
-        await this.#open(link, limits.PROBE_INTERVAL_MS);
+        await this.#open(link, limits.PROBE_TIMEOUT_MS);
       }
       // Otherwise a slow server would gain a connection each second.
       link.isRetired = isOnlyAddress && link.peer === silentPeer;
     } finally {
-      this.#probing.delete(link);
+      this.#probing.delete(address);
       this.#keep(link);
     }
   }

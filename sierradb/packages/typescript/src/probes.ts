@@ -14,7 +14,6 @@ export class Probes {
   readonly #answers = new Map<string, Answer>();
   #startedAt = -Infinity;
 
-  /** `probeAll` replaces the probes that are still in flight. */
   constructor(private readonly probeAll: (silentPeer: string) => void) {}
 
   record({ peer, address }: Link): void {
@@ -25,21 +24,24 @@ export class Probes {
   /** Calls `leave` with another node's address if that answers within `patience`, and the node of `link` does not. */
   watcher(link: Link, block: number, patience: number, leave: (address: Address) => void): Watcher {
     const threshold = Math.min(limits.PROBE_AFTER_MS + block, limits.PROBE_INTERVAL_MS);
-    let probedAt: number | undefined;
-    return (silence, observedSince) => {
+    /** When the probes began, and how long the link had been silent by then. */
+    let round: { at: number; silence: number } | undefined;
+    return (silence) => {
       const now = performance.now();
       const answeredAt = this.#answers.get(link.peer)?.at ?? -Infinity;
-      if (probedAt !== undefined && (probedAt < observedSince || probedAt <= answeredAt)) probedAt = undefined;
+      if (silence < threshold || (round && round.at <= answeredAt)) round = undefined;
       if (silence < threshold || now - answeredAt < limits.PROBE_AFTER_MS) return;
-      if (probedAt !== undefined && now - probedAt >= patience) {
-        for (const { address, at } of this.#answers.values()) if (at >= probedAt) return leave(address);
-        probedAt = undefined;
+      // Unlike the clock, the silence leaves out most of the time for which the event loop was blocked.
+      if (round && silence - round.silence >= patience) {
+        for (const { address, at } of this.#answers.values()) if (at >= round.at) return leave(address);
+        round = undefined;
       }
       if (now - this.#startedAt >= limits.PROBE_INTERVAL_MS) {
         this.#startedAt = now;
         this.probeAll(link.peer);
       }
-      if (this.#startedAt >= observedSince && this.#startedAt > answeredAt) probedAt ??= this.#startedAt;
+      const age = now - this.#startedAt;
+      if (age <= silence && this.#startedAt > answeredAt) round ??= { at: this.#startedAt, silence: silence - age };
     };
   }
 }
