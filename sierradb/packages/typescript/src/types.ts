@@ -43,12 +43,16 @@ export type InputOf<S> = Side<S, "input">;
 type Given<T> = [T][T extends unknown ? 0 : never];
 
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- The application states the type of the old payload.
-type UpgradeTo<E> = E extends AnyEvent ? E["type"] | readonly [E["type"], (old: any) => E["data"]] : never;
+type Convert<Type, Data> = readonly [Type, (old: any) => Data];
+type UpgradeTo<E> = E extends AnyEvent ? E["type"] | Convert<E["type"], E["data"]> : never;
+
+// An old type has no known data. With `unknown` or without the last member, a result such as "EUR" would be
+// widened to `string` while the compiler is still inferring the events.
+type Chain<Old> = Old | Convert<Old, void> | Convert<never, Literals>;
+type Literals = "" | 0 | boolean | null | { [key: string]: Literals };
 
 /** The new type of an old one, and unless it is only renamed, a function that converts its payload. */
-export type Upgrade<E extends AnyEvent = AnyEvent, Old extends string = never> = UpgradeTo<
-  E | { [T in Exclude<Old, E["type"]>]: { type: T; data: unknown } }[Exclude<Old, E["type"]>]
->;
+export type Upgrade<E extends AnyEvent = AnyEvent, Old extends string = never> = UpgradeTo<E> | Chain<Exclude<Old, E["type"]>>;
 
 export type NewEvent<E extends AnyEvent = AnyEvent> = E & {
   tags?: OneOrMany<string>;

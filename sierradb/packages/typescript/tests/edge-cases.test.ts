@@ -1,7 +1,6 @@
 // Invalid input, and work that begins while a worker stops or a store closes.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createConnection, createServer, type AddressInfo } from "node:net";
@@ -12,9 +11,10 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Closed, connect, Denied, Invalid, type Model, type Transaction } from "sierradb";
 import { startServer } from "sierradb/testing";
+import { createCertificate } from "./support.js";
 
 const server = await startServer({ keyRule: "single" });
-const store = await connect(server.address);
+const store = await connect(server.address, { events: ["Counted"] });
 after(() => store.close().finally(server.close));
 
 const event = { type: "Counted", data: {} };
@@ -92,14 +92,8 @@ test("a load fails if the codec does not know an appended event", async () => {
 test("a client certificate of a replaced CA is denied", async (t) => {
   const cwd = mkdtempSync(join(tmpdir(), "sierradb-certificates-"));
   t.after(() => rmSync(cwd, { recursive: true }));
-  for (const file of ["ca", "replaced"]) {
-    const request =
-      `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=test -keyout ${file} -out ${file} ` +
-      "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
-    execFileSync("openssl", request.split(" "), { cwd, stdio: "pipe" });
-  }
-  const caFile = join(cwd, "ca");
+  const caFile = createCertificate(cwd, "ca");
   const settings = { "tls.certificate_file": caFile, "tls.key_file": caFile, "tls.client_ca_file": caFile };
   await using secure = await startServer({ settings });
-  await assert.rejects(connect(secure.address, { caFile, certificateFile: join(cwd, "replaced") }), Denied);
+  await assert.rejects(connect(secure.address, { caFile, certificateFile: createCertificate(cwd, "replaced") }), Denied);
 });

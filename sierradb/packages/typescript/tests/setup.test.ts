@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { createServer, type AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -57,6 +57,28 @@ test("CommonJS can require the package, and a server that is not closed leaves n
   assert.match(outputOf(`require("sierradb"); ${start}`, "commonjs", { TMPDIR }), /^127\.0\.0\.1:/);
   assert.match(outputOf(start, "commonjs", { TMPDIR, PATH: TMPDIR }), /add its directory to the PATH/);
   assert.deepEqual(readdirSync(TMPDIR), []);
+});
+
+test("require and import share one copy, which needs no support for ES modules", () => {
+  const program = `import("sierradb").then(({ Conflict }) => console.log(Conflict === require("sierradb").Conflict))`;
+  assert.equal(outputOf(program, "commonjs", { NODE_OPTIONS: "--no-experimental-require-module" }), "true\n");
+});
+
+test("the types work with the module settings commonjs and node16", () => {
+  const program = `import { connect } from "sierradb"; import { startServer } from "sierradb/testing";
+    startServer().then(({ address }) => connect(address)).then((store) => store.databaseId.length);`;
+  writeFileSync(join(cwd, "main.ts"), program);
+  const common = ["--noEmit", "--strict", "--skipLibCheck", "--target", "es2022", "--ignoreDeprecations", "6.0", "main.ts"];
+  for (const [module, resolution] of [["commonjs", "node10"], ["node16", "node16"]] as const) {
+    const words = [resolve("node_modules/typescript/bin/tsc"), "--module", module, "--moduleResolution", resolution, ...common];
+    assert.equal(execFileSync(process.execPath, words, { cwd, encoding: "utf8" }), "");
+  }
+});
+
+test("the hotel prints its bookings", () => {
+  const lines = ["BookingPlaced 7 EUR", "room 7 is taken", "1 booking", "booking-old 7"];
+  const printed = execFileSync(process.execPath, ["build/examples/hotel.js"], { encoding: "utf8" });
+  assert.equal(printed, [...lines, "booking-05cf4e0e-b586-58b5-89c0-372001c1469d 8", "1 erased", ""].join("\n"));
 });
 
 test("a server explains why it cannot start", async () => {

@@ -54,7 +54,7 @@ test("a snapshot of a Set is saved only with a codec", async (t) => {
   const loaded = await store.load(model, "set");
   assert.match(logged.join(), /failed to save a snapshot.*a Set/);
   const codec: Codec = { encodeState: (_, state) => serialize(state), decodeState: (_, payload) => deserialize(payload) };
-  await using other = await connect(server.address, { codec });
+  await using other = await connect(server.address, { codec, events: ["Counted"] });
   await other.load(model, "set");
   assert.deepEqual(await other.load(model, "set"), loaded);
   assert.equal(evolve.mock.callCount(), 200);

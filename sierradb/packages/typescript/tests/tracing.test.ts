@@ -4,6 +4,7 @@ import { propagation, ROOT_CONTEXT, SpanStatusCode, trace } from "@opentelemetry
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
 import { connect } from "sierradb";
 import { startServer } from "sierradb/testing";
+import { eventually } from "./support.js";
 
 test("a trace follows an event from its writer to its handler", async () => {
   const exporter = new InMemorySpanExporter();
@@ -29,6 +30,8 @@ test("a trace follows an event from its writer to its handler", async () => {
   const [writer, , failed, handler] = exporter.getFinishedSpans();
   assert.ok(writer && failed && handler);
   assert.deepEqual(failed.status, { code: SpanStatusCode.ERROR, message: "RangeError" });
+  const attributes = { "messaging.system": "sierradb", "messaging.operation.name": "process", "messaging.operation.type": "process" };
+  assert.deepEqual(failed.attributes, { ...attributes, "messaging.consumer.group.name": "mailer", "error.type": "RangeError" });
   assert.deepEqual([handler.name, handler.parentSpanContext], ["process mailer", undefined]);
   const { traceId, spanId } = writer.spanContext();
   const links = handler.links.map(({ context }) => [context.traceId, context.spanId, context.traceState?.serialize()]);
@@ -36,4 +39,9 @@ test("a trace follows an event from its writer to its handler", async () => {
   const [ordered, sent] = await store.readAll().toArray();
   assert.deepEqual(ordered?.metadata, { own: 1, traceparent: `00-${traceId}-${spanId}-01`, tracestate: "shop=1" });
   assert.equal(trace.getSpanContext(propagation.extract(ROOT_CONTEXT, sent?.metadata))?.spanId, handler.spanContext().spanId);
+
+  store.projection({ prefix: "order-", position: () => null }).start(() => new Promise(() => {}), { handlerTimeout: 10 });
+  const projected = () => exporter.getFinishedSpans().find(({ name }) => name === "process projection");
+  await eventually(projected);
+  assert.deepEqual([projected()!.attributes, projected()!.links.length], [{ ...attributes, "error.type": "HandlerTimeout" }, 1]);
 });
