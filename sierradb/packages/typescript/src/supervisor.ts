@@ -10,7 +10,15 @@ import { after } from "./signals.js";
 import { inHandlerSpan } from "./tracing.js";
 import type { Event, HandlerContext, Word } from "./types.js";
 
-const currentCall = new AsyncLocalStorage<{ supervisor?: Supervisor }>();
+interface Call {
+  /** It is undefined once the function has finished. */
+  supervisor?: Supervisor;
+  deadline: number;
+  controller: AbortController;
+  reject(reason: Error): void;
+}
+
+const currentCall = new AsyncLocalStorage<Call>();
 
 /** Its name becomes the reason of the failed try. */
 export class HandlerTimeout extends Error {
@@ -24,8 +32,10 @@ export class Supervisor {
   readonly #handlerTimeout: number;
   readonly #stopping = new AbortController();
   readonly #quitting = new AbortController();
-  /** Each function gives up one running call. */
-  readonly #calls = new Set<(reason: Error) => void>();
+  /** The running calls that are not abandoned, with the oldest first. */
+  readonly #calls = new Set<Call>();
+  /** One timer serves all calls, because a timer for each would slow down fast handlers. */
+  #timer?: NodeJS.Timeout;
   readonly #requests = new Set<{ startedAt: number }>();
   #lastRequestFailed = false;
   #abandonedCount = 0;
@@ -68,7 +78,7 @@ export class Supervisor {
     if (this.hasQuit) return;
     const reason = new Closed("the worker did not stop within the timeout");
     this.#quitting.abort(reason);
-    for (const abandon of this.#calls) abandon(reason);
+    for (const call of this.#calls) this.#abandon(call, reason);
     this.client.logger.warn(
       `a worker of ${this.subject} did not stop within the timeout`,
       "its handlers may still be running, and their events will be delivered again",
@@ -79,16 +89,10 @@ export class Supervisor {
     return this.client.pause(milliseconds, this.#stopping.signal);
   }
 
-  /** Repeats `step` until the worker stops. It outlasts outages, and pauses while too many handlers hang. */
-  async repeat(step: () => Promise<void>): Promise<void> {
-    while (!this.isStopping) {
-      try {
-        await (this.#abandonedCount < limits.ABANDONED_HANDLERS_MAX ? step() : this.pause(limits.POLL_MS));
-      } catch (error) {
-        if (!(error instanceof Unavailable)) throw error;
-        this.client.logger.warn(`failed to read ${this.subject}, retrying`, error);
-      }
-    }
+  /** Repeats each step in its own loop until the worker stops. */
+  async run(steps: (() => Promise<void>)[]): Promise<void> {
+    await Promise.all(steps.map((step) => this.#repeat(step).catch((error) => this.stop(error))));
+    clearTimeout(this.#timer);
   }
 
   async request<T>(words: Word[], options: RequestOptions = {}): Promise<T> {
@@ -116,32 +120,54 @@ export class Supervisor {
   call<T>(callback: (context: HandlerContext) => T): Promise<Awaited<T>> {
     return new Promise((resolve, reject) => {
       this.#quitting.signal.throwIfAborted();
-      const call: { supervisor?: Supervisor } = { supervisor: this };
       const controller = new AbortController();
-      const abandon = (reason: Error): void => {
-        end();
-        this.#abandonedCount++;
-        reject(reason);
-        controller.abort(reason);
-      };
-      const end = (): boolean => {
-        clearTimeout(timer);
-        return this.#calls.delete(abandon);
-      };
-      const timer = after(this.#handlerTimeout, () => {
-        const problem = `the handler has not finished within ${this.#handlerTimeout} ms`;
-        abandon(new HandlerTimeout(`${problem}: pass its signal to the calls that can hang, or raise handlerTimeout`));
-      });
-      this.#calls.add(abandon);
+      const call: Call = { supervisor: this, deadline: performance.now() + this.#handlerTimeout, controller, reject };
       // Node.js creates a signal when it is first used, which most handlers never do.
       const context = { get signal() { return controller.signal; } };
-      currentCall
-        .run(call, async (): Promise<Awaited<T>> => await callback(context))
-        .finally(() => {
-          call.supervisor = undefined; // A timer that the handler has left behind may wait for the worker.
-          if (!end()) this.#abandonedCount--;
-        })
-        .then(resolve, reject);
+      this.#calls.add(call);
+      this.#timer ??= after(this.#handlerTimeout, () => this.#expire());
+      const end = <R>(settle: (result: R) => void) => (result: R): void => {
+        call.supervisor = undefined; // A timer that the handler has left behind may wait for the worker.
+        if (this.#calls.delete(call)) settle(result);
+        else this.#abandonedCount--;
+      };
+      try {
+        Promise.resolve(currentCall.run(call, callback, context)).then(end(resolve), end(reject));
+      } catch (error) {
+        end(reject)(error);
+      }
     });
+  }
+
+  /** It outlasts outages, and pauses while too many handlers hang. */
+  async #repeat(step: () => Promise<void>): Promise<void> {
+    while (!this.isStopping) {
+      try {
+        await (this.#abandonedCount < limits.ABANDONED_HANDLERS_MAX ? step() : this.pause(limits.POLL_MS));
+      } catch (error) {
+        if (!(error instanceof Unavailable)) throw error;
+        this.client.logger.warn(`failed to read ${this.subject}, retrying`, error);
+      }
+    }
+  }
+
+  #expire(): void {
+    this.#timer = undefined;
+    for (const call of this.#calls) {
+      const left = call.deadline - performance.now();
+      if (left > 0) {
+        this.#timer = after(left, () => this.#expire());
+        return;
+      }
+      const problem = `the handler has not finished within ${this.#handlerTimeout} ms`;
+      this.#abandon(call, new HandlerTimeout(`${problem}: pass its signal to the calls that can hang, or raise handlerTimeout`));
+    }
+  }
+
+  #abandon(call: Call, reason: Error): void {
+    this.#calls.delete(call);
+    this.#abandonedCount++;
+    call.reject(reason);
+    call.controller.abort(reason);
   }
 }

@@ -48,7 +48,7 @@ export class Worker implements AsyncDisposable {
     if (!supervisor.client.acceptsWorkers) throw new Closed("the store is closed");
     this.#supervisor = supervisor;
     this.#isWorking = isWorking;
-    this.#ended = Promise.all(steps.map((step) => supervisor.repeat(step).catch((error) => supervisor.stop(error))));
+    this.#ended = supervisor.run(steps);
     supervisor.client.workers.add(this);
   }
 
