@@ -8,7 +8,7 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Closed, connect, Denied, Unavailable, WaitTimeout } from "sierradb";
 import { startServer } from "sierradb/testing";
-import { createCertificate, eventually, Log, startProxy, within } from "./support.js";
+import { block, createCertificate, eventually, Log, startProxy, within } from "./support.js";
 
 const server = await startServer({ keyRule: "single" });
 const store = await connect(server.address);
@@ -19,7 +19,6 @@ const event = { type: "Counted", data: {} };
 const never = new Promise<never>(() => {});
 const target = (): string => server.address;
 const asOtherNode = (chunk: Buffer): Buffer => Buffer.from(chunk.toString("latin1").replace("12D3", "XXXX"), "latin1");
-const block = (milliseconds: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, milliseconds);
 const caFile = createCertificate(folder, "trusted");
 const tls = (file: string) => ({ "tls.certificate_file": file, "tls.key_file": file });
 
@@ -143,63 +142,15 @@ test("600 followers do not starve wait", async () => {
   await using own = await connect(proxy.address, { timeout: 300_000 });
   const controller = new AbortController();
   const options = { follow: true, signal: controller.signal };
-  const followers = Promise.allSettled(Array.from({ length: 600 }, () => own.read("followed", options).next()));
-  await eventually(() => reads === 256);
+  const followers: Promise<void>[] = [];
+  while (followers.length < 600) {
+    followers.push(assert.rejects(own.read("followed", options).next(), { name: "AbortError" }));
+    // The proxy shares this event loop, and would be too slow to accept all connections at once.
+    if (followers.length % 8 === 0) await eventually(() => reads >= Math.min(followers.length, 256));
+  }
   const group = await own.group("starved", { prefix: "starved" });
   group.start(() => {});
   await group.wait(await own.append("starved", event), { timeout: 10_000 });
   controller.abort();
-  assert.ok((await followers).every(({ status }) => status === "rejected"));
-});
-
-test("a handler that hangs is told and abandoned, and the other streams go on", async () => {
-  const logger = new Log();
-  await using own = await connect(server.address, { logger });
-  await own.append("hang-1", event);
-  const group = await own.group("hang", { prefix: "hang-", tries: 1 });
-  let signal: AbortSignal | undefined;
-  let finish = (): void => {};
-  const worker = group.start(async ({ stream }, context) => {
-    if (stream === "hang-1") await new Promise((_, reject) => ((signal = context.signal), (finish = reject)));
-  }, { handlerTimeout: 100 });
-  await group.wait(await own.append("hang-2", event));
-  assert.deepEqual((await group.parked()).map(({ stream, reason }) => [stream, reason]), [["hang-1", "HandlerTimeout"]]);
-  assert.deepEqual([signal?.reason.name, worker.isHealthy], ["HandlerTimeout", false]);
-  finish();
-  await eventually(() => worker.isHealthy);
-  assert.equal(logger.errors.length, 1);
-});
-
-test("a worker takes no events while 100 abandoned handlers run, and stops without them", async () => {
-  await using own = await connect(server.address, { logger: new Log() });
-  await own.transact((tx) => Array.from({ length: 110 }, (_, index) => tx.append(`many-${index}`, event)));
-  const finishes: (() => void)[] = [];
-  const group = await own.group("many", { prefix: "many-", tries: 1 });
-  const worker = group.start(() => new Promise<void>((resolve) => finishes.push(resolve)), { handlerTimeout: 1 });
-  await eventually(() => finishes.length >= 100);
-  await sleep(500);
-  assert.equal(finishes.length, 100);
-  finishes[0]!();
-  await eventually(() => finishes.length === 101);
-  await worker.stop();
-});
-
-test("a handler that is aborted by someone else has failed a try", async () => {
-  await using own = await connect(server.address, { logger: new Log() });
-  await own.append("aborted", event);
-  const group = await own.group("aborted", { prefix: "aborted", tries: 1 });
-  const worker = group.start(() => sleep(1, 0, { signal: AbortSignal.abort() }));
-  await eventually(async () => (await group.parked())[0]?.reason === "AbortError");
-  assert.ok(worker.isHealthy);
-});
-
-test("a lease that a blocked event loop has lost is explained", async () => {
-  const logger = new Log();
-  await using own = await connect(server.address, { logger });
-  const receipt = await own.append("blocked", event);
-  const group = await own.group("blocked", { prefix: "blocked", lease: 300 });
-  let calls = 0;
-  group.start(() => calls++ || block(1000));
-  await group.wait(receipt);
-  assert.match(logger.warnings[0]!, /event loop was blocked.*worker thread/);
+  await Promise.all(followers);
 });

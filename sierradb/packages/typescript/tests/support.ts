@@ -34,6 +34,10 @@ export async function eventually(condition: () => unknown): Promise<void> {
   }
 }
 
+export function block(milliseconds: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, milliseconds);
+}
+
 export async function within(milliseconds: number, work: Promise<unknown>): Promise<void> {
   const startedAt = performance.now();
   await work;
