@@ -76,6 +76,9 @@ pub(crate) enum Failure {
     /// A client package behaved differently than a scenario expects.
     #[error("{0}")]
     Mismatch(String),
+    /// A client package missed a time limit, which a busy machine can cause too.
+    #[error("{0}")]
+    Late(String),
     /// The source has errors that no generated mutant explains.
     #[error("failed to build the simulator; fix these errors first:\n{errors}")]
     Build { errors: String },

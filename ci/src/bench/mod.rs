@@ -49,6 +49,7 @@ mod umadb;
 mod warm;
 
 pub(crate) use options::Options;
+pub(crate) use postgres::Postgres;
 pub(crate) use process::{Process, StopKind};
 pub(crate) use run::run;
 pub(crate) use streams::mix;

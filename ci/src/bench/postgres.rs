@@ -33,9 +33,9 @@ const CREATE_INDEX: &str = "CREATE UNIQUE INDEX ON events (stream_id, stream_ver
 const REGISTER_WARM_UP: Duration = Duration::from_millis(500);
 
 /// A running server, which is shut down when this is dropped.
-pub(super) struct Postgres {
+pub(crate) struct Postgres {
     pub(super) process: Process,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     binary: PathBuf,
     dir: PathBuf,
 }
@@ -51,7 +51,7 @@ pub(super) fn find(root: &Path) -> Result<(String, PathBuf), Failure> {
 impl Postgres {
     /// Creates a database in the new directory `dir` and starts its server. PostgreSQL's tools, such as `initdb`, must
     /// be in the same directory as `binary`.
-    pub(super) fn create(binary: &Path, dir: &Path) -> Result<Self, Failure> {
+    pub(crate) fn create(binary: &Path, dir: &Path) -> Result<Self, Failure> {
         std::fs::create_dir(dir).map_err(Failure::file(dir))?;
         if is_root() {
             std::os::unix::fs::chown(dir, Some(NOBODY), Some(NOBODY))

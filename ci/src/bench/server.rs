@@ -79,9 +79,13 @@ impl Server {
 
     /// Suspends the server for `time`. Its connections stay open but get no replies.
     pub(crate) fn pause(&self, time: Duration) -> Result<(), Failure> {
-        self.process.signal(Signal::STOP)?;
+        self.signal(Signal::STOP)?;
         thread::sleep(time);
-        self.process.signal(Signal::CONT)
+        self.signal(Signal::CONT)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<(), Failure> {
+        self.process.signal(signal)
     }
 }
 

@@ -151,7 +151,7 @@ pub(super) fn send_command(
         .map_err(|_| Failure::Output { command: words.join(" "), what: said })
 }
 
-fn free_port() -> Result<u16, Failure> {
+pub(super) fn free_port() -> Result<u16, Failure> {
     // No port is tried twice, because it may belong to a server that is down or has yet to start.
     static TRIED: AtomicUsize = AtomicUsize::new(0);
     let first = std::process::id() as usize % 120 * 100;

@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// Run only the packages' scenarios whose name contains this text
     #[arg(long, value_name = "TEXT")]
     pub(super) scenario: Option<String>,
-    /// Seed of the random transfers and their faults [default: a new one]
+    /// Seed of the random transfers, combinations and kills [default: a new one]
     #[arg(long)]
     pub(super) seed: Option<u64>,
     /// Update the table of clients in the docs

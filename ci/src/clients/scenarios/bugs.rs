@@ -182,11 +182,12 @@ pub(super) fn run(
         edit.copy_package(root, &copy)?;
         let command = edit.package.build(&copy, work, None)?;
         let command = command.ok_or_else(|| edit.failure("the copy has no driver"))?;
-        let mut database = Database::start(binary, dir, 1, scenario.key_rule)?;
+        let setup = scenario.setups().next().expect("every scenario runs somewhere");
+        let mut database = Database::start(binary, dir, setup)?;
         let mut session = Session::start(&Program { command, ..*program }, &database)?;
         run_scenario(scenario, 0, std::slice::from_mut(&mut session), &mut database)?;
         match session.failure {
-            Some((step @ 1.., Failure::Mismatch(why))) => {
+            Some((step @ 1.., Failure::Mismatch(why) | Failure::Late(why))) => {
                 println!("{}: caught {} at step {step}: {why}", program.name, edit.bug.name)
             }
             // A copy that crashes or cannot connect proves nothing about the scenario.

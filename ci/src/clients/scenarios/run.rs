@@ -1,28 +1,33 @@
 //! Selects drivers and scenarios, distributes them over databases, and reports the results.
 
-use super::database::Database;
+use super::database::{Database, Setup};
 use super::packages::{DRIVERS, Program};
-use super::scenario::{KEY_RULES, Scenario};
+use super::scenario::Scenario;
 use super::session::{Session, run_scenario};
-use super::{bugs, transfers};
+use super::{bugs, combinations, projection, transfers};
 use crate::clients::Options;
 use crate::error::Failure;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::thread;
 use std::time::Instant;
 
-const NODE_COUNTS: [usize; 2] = [1, 3];
 const FAULTS: usize = 100;
 const QUICK_FAULTS: usize = 8;
+/// The number of random combinations for each key rule.
+const COMBINATIONS: usize = 40;
+const QUICK_COMBINATIONS: usize = 3;
+const KILLS: usize = 50;
+const QUICK_KILLS: usize = 6;
 
-/// Everything that runs with one node count and key rule.
+/// Everything that runs with one setup.
 struct Suite<'a> {
     work: &'a Path,
     binary: &'a Path,
     options: &'a Options,
     programs: &'a [Program],
-    node_count: usize,
-    key_rule: &'static str,
+    setup: Setup,
+    seed: u64,
 }
 
 /// Runs the selected scenarios with the selected drivers, and returns the number of checks that have passed.
@@ -39,15 +44,15 @@ pub(in crate::clients) fn run(
     }
     println!("--- scenarios: {}", Vec::from_iter(programs.iter().map(|it| it.name)).join(", "));
     let scenarios = &Scenario::read_all(root)?;
+    let seed = options.seed.unwrap_or_else(|| std::process::id().into());
+    println!("the random checks use --seed {seed}");
     let outcomes: Vec<_> = thread::scope(|scope| {
         let mut threads = Vec::new();
-        for node_count in NODE_COUNTS {
-            for key_rule in KEY_RULES {
-                let suite = Suite { work, binary, options, programs, node_count, key_rule };
-                threads.push(scope.spawn(move || {
-                    suite.run(scenarios).inspect_err(|it| println!("FAILED {}: {it}", suite.name()))
-                }));
-            }
+        for setup in BTreeSet::from_iter(scenarios.iter().flat_map(Scenario::setups)) {
+            let suite = Suite { work, binary, options, programs, setup, seed };
+            threads.push(scope.spawn(move || {
+                suite.run(scenarios).inspect_err(|it| println!("FAILED {}: {it}", suite.name()))
+            }));
         }
         threads.into_iter().map(|it| it.join().expect("suites do not panic")).collect()
     });
@@ -62,8 +67,11 @@ impl Suite<'_> {
     fn run(&self, scenarios: &[Scenario]) -> Result<usize, Failure> {
         let (name, started) = (self.name(), Instant::now());
         let (mut count, mut failed, mut shared) = (0, 0, None);
-        let own = scenarios.iter().filter(|it| it.key_rule == self.key_rule);
-        let own = own.filter(|it| self.node_count > 1 || !it.needs_cluster);
+        let (Setup { node_count, key_rule, has_tls }, is_quick) = (self.setup, self.options.quick);
+        let draws = if is_quick { QUICK_COMBINATIONS } else { COMBINATIONS };
+        let drawn = combinations::draw(key_rule, draws, self.seed)?;
+        let own = drawn.iter().chain(scenarios).filter(|it| it.is_quick || !is_quick);
+        let own = own.filter(|it| it.setups().any(|it| it == self.setup));
         for scenario in own.filter(|it| is_selected(self.options, &it.name)) {
             let (mut sessions, mut database) = shared.map_or_else(|| self.start(count), Ok)?;
             run_scenario(scenario, count, &mut sessions, &mut database)?;
@@ -71,7 +79,7 @@ impl Suite<'_> {
                 let Some((index, failure)) = &session.failure else { continue };
                 let step = scenario.steps.get(*index).expect("the failed step exists");
                 println!("FAILED {}, {name}: {}", session.program.name, scenario.name);
-                println!("    step {index}: {step}\n    {failure}");
+                println!("    step {index}: {:.1000}\n    {failure}", step.to_string());
                 failed += 1;
                 *session = Session::start(&session.program, &database)?;
             }
@@ -79,14 +87,28 @@ impl Suite<'_> {
             shared = (!scenario.restores()).then_some((sessions, database));
             count += 1;
         }
-        if self.key_rule == "single" && is_selected(self.options, transfers::NAME) {
+        if key_rule == "single" && !has_tls && is_selected(self.options, transfers::NAME) {
             let (mut sessions, mut database) = shared.map_or_else(|| self.start(count), Ok)?;
-            let faults = if self.options.quick { QUICK_FAULTS } else { FAULTS };
-            let seed = self.options.seed.unwrap_or_else(|| std::process::id().into());
-            println!("{name}: {} with --seed {seed}", transfers::NAME);
-            let made = transfers::run(&mut sessions, &mut database, faults, seed)?;
+            let faults = if is_quick { QUICK_FAULTS } else { FAULTS };
+            let made = transfers::run(&mut sessions, &mut database, faults, self.seed)?;
             println!("{name}: the accounts are exact after {made} transfers and {faults} faults");
             count += 1;
+        } else if key_rule == "braces"
+            && node_count > 1
+            && is_selected(self.options, projection::NAME)
+        {
+            if let Some(postgres) = projection::find_postgres() {
+                let (mut sessions, mut database) = shared.map_or_else(|| self.start(count), Ok)?;
+                let kills = if is_quick { QUICK_KILLS } else { KILLS };
+                let summary =
+                    projection::run(&postgres, &mut sessions, &mut database, kills, self.seed)?;
+                println!("{name}: {summary}");
+                count += 1;
+            } else {
+                skip(
+                    "PostgreSQL is missing; install Debian's package postgresql, or put postgres on the PATH",
+                )?;
+            }
         }
         if failed > 0 {
             return Err(Failure::Scenario(format!("{failed} scenarios failed (listed above)")));
@@ -99,13 +121,14 @@ impl Suite<'_> {
 
     fn start(&self, number: usize) -> Result<(Vec<Session>, Database), Failure> {
         let dir = self.work.join(format!("data/scenarios/{}-{number}", self.name()));
-        let database = Database::start(self.binary, dir, self.node_count, self.key_rule)?;
+        let database = Database::start(self.binary, dir, self.setup)?;
         let sessions = self.programs.iter().map(|it| Session::start(it, &database));
         Ok((sessions.collect::<Result<_, _>>()?, database))
     }
 
     fn name(&self) -> String {
-        format!("{}-node-{}", self.node_count, self.key_rule)
+        let Setup { node_count, key_rule, has_tls } = self.setup;
+        format!("{node_count}-node-{key_rule}{}", if has_tls { "-tls" } else { "" })
     }
 }
 
@@ -125,13 +148,9 @@ fn build(
         let Some(command) =
             package.build(root, work, options.binary.is_some().then_some(binary))?
         else {
-            let text = format!(
+            skip(&format!(
                 "the {package:?} driver or its language is missing; see sierradb/docs/internals/packages.md"
-            );
-            if std::env::var("SIERRADB_TEST_CLIENTS").is_ok_and(|it| it == "required") {
-                return Err(Failure::Scenario(text));
-            }
-            println!("not tried: {text}");
+            ))?;
             continue;
         };
         programs.extend(names.iter().map(|name| Program {
@@ -141,6 +160,14 @@ fn build(
         }));
     }
     Ok(programs)
+}
+
+fn skip(why: &str) -> Result<(), Failure> {
+    if std::env::var("SIERRADB_TEST_CLIENTS").is_ok_and(|it| it == "required") {
+        return Err(Failure::Scenario(why.to_owned()));
+    }
+    println!("not tried: {why}");
+    Ok(())
 }
 
 fn is_selected(options: &Options, scenario: &str) -> bool {

@@ -1,17 +1,25 @@
 //! Reads the scenario files, and expands the shorthand in their steps.
 
+use super::database::Setup;
 use super::pattern::field;
+use super::table;
 use crate::error::Failure;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
 /// The key rules that scenarios can ask for. The first is the default.
-pub(super) const KEY_RULES: [&str; 3] = ["whole-name", "braces", "single"];
+const KEY_RULES: [&str; 3] = ["whole-name", "braces", "single"];
+const NODE_COUNTS: [usize; 2] = [1, 3];
+/// The length of `$large`, which is far more than the buffers of a connection hold.
+const LARGE_BYTES: usize = 16 << 20;
 
 pub(super) struct Scenario {
     pub(super) name: String,
-    pub(super) key_rule: &'static str,
-    pub(super) needs_cluster: bool,
+    key_rule: &'static str,
+    /// Whether it runs only on a cluster, or only on a single server.
+    cluster: Option<bool>,
+    has_tls: bool,
+    pub(super) is_quick: bool,
     pub(super) steps: Vec<Value>,
 }
 
@@ -19,38 +27,63 @@ impl Scenario {
     /// Reads all scenarios. Those with faults of servers come last, so that no election disturbs the others.
     pub(super) fn read_all(root: &Path) -> Result<Vec<Self>, Failure> {
         let dir = root.join("ci/clients/scenarios");
-        let mut all = Vec::new();
+        let [failures, calls] = ["table/failures.json", "table/calls.json"].map(|it| dir.join(it));
+        let mut list = table::scenarios(&read_list(&failures)?, &read_list(&calls)?);
         for entry in std::fs::read_dir(&dir).map_err(Failure::file(&dir))? {
             let path = entry.map_err(Failure::file(&dir))?.path();
-            let invalid = |why: &str| Failure::Scenario(format!("{}: {why}", path.display()));
-            let text = std::fs::read_to_string(&path).map_err(Failure::file(&path))?;
-            let list: Vec<Value> =
-                serde_json::from_str(&text).map_err(|it| invalid(&it.to_string()))?;
-            for scenario in list.iter().map(Self::parse) {
-                all.push(scenario.ok_or_else(|| {
-                    invalid("a scenario needs a name, steps and a known key rule")
-                })?);
+            if path.is_file() {
+                list.extend(read_list(&path)?);
             }
         }
+        let mut all = list.iter().map(Self::parse).collect::<Result<Vec<_>, _>>()?;
         all.sort_by_key(|it| {
             (it.restores(), it.steps.iter().any(is_server_fault), it.name.clone())
         });
         Ok(all)
     }
 
-    fn parse(json: &Value) -> Option<Self> {
+    pub(super) fn parse(json: &Value) -> Result<Self, Failure> {
         let key_rule =
-            KEY_RULES.into_iter().find(|it| json.get("key_rule").is_none_or(|rule| rule == it))?;
+            KEY_RULES.into_iter().find(|it| json.get("key_rule").is_none_or(|rule| rule == it));
+        let (Some(name), Some(own), Some(key_rule)) =
+            (json["name"].as_str(), json["steps"].as_array(), key_rule)
+        else {
+            let why = format!("a scenario needs a name, steps and a known key rule: {json}");
+            return Err(Failure::Scenario(why));
+        };
         let mut steps = vec![json!({"call": "connect"})];
-        steps.extend_from_slice(json["steps"].as_array()?);
+        steps.extend_from_slice(own);
         steps.push(json!({"fault": "heal"}));
-        let needs_cluster = json["cluster"] == true;
-        Some(Self { name: json["name"].as_str()?.to_owned(), key_rule, needs_cluster, steps })
+        Ok(Self {
+            name: name.to_owned(),
+            key_rule,
+            cluster: json["cluster"].as_bool(),
+            has_tls: json["tls"] == true,
+            is_quick: json["quick"] != false,
+            steps,
+        })
+    }
+
+    /// Returns the databases on which it runs, the smallest first.
+    pub(super) fn setups(&self) -> impl Iterator<Item = Setup> {
+        let counts = NODE_COUNTS
+            .into_iter()
+            .filter(|count| self.cluster.is_none_or(|it| it == (*count > 1)));
+        counts.map(|node_count| Setup {
+            node_count,
+            key_rule: self.key_rule,
+            has_tls: self.has_tls,
+        })
     }
 
     pub(super) fn restores(&self) -> bool {
         self.steps.iter().any(|it| it["server"] == "restore")
     }
+}
+
+fn read_list(path: &Path) -> Result<Vec<Value>, Failure> {
+    let text = std::fs::read_to_string(path).map_err(Failure::file(path))?;
+    serde_json::from_str(&text).map_err(|it| Failure::Scenario(format!("{}: {it}", path.display())))
 }
 
 pub(super) fn is_server_fault(step: &Value) -> bool {
@@ -86,6 +119,9 @@ impl Variables {
 
     /// A variable ends at a space. If it is the whole text, it keeps its type.
     fn substitute(&self, text: &str) -> Result<Value, Failure> {
+        if text == "$large" {
+            return Ok("x".repeat(LARGE_BYTES).into());
+        }
         let text = text.replace('#', &self.prefix);
         let Some((before, rest)) = text.split_once('$').filter(|_| text != "$any") else {
             return Ok(text.into());

@@ -6,16 +6,23 @@ use super::packages::Program;
 use super::pattern::{check, field};
 use super::proxy::Proxy;
 use super::scenario::{Scenario, Variables, is_server_fault, plain};
+use crate::clients::tls_server::AUTHORITY;
 use crate::error::Failure;
 use serde_json::{Map, Value, json};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// The fields of a step that are not passed to the driver.
-const RUNNER_FIELDS: [&str; 5] = ["returns", "error", "runs", "save", "eventually"];
+const RUNNER_FIELDS: [&str; 7] =
+    ["returns", "error", "runs", "save", "eventually", "within", "timing"];
 /// A store must have found the leaders after this time.
 const ROUTING_TIME: Duration = Duration::from_secs(10);
 const ROUTING_PAUSE: Duration = Duration::from_millis(500);
+/// A driver fails if it is late in this many runs of a scenario. A busy machine only ever adds time, so one run within
+/// the limits shows that the package can keep them.
+const RUNS_MAX: usize = 5;
+/// If the other nodes take unusually long to replace a frozen one, a call may end this much later than they answer.
+const RECOVERY_MARGIN: Duration = Duration::from_millis(700);
 
 /// A driver with its proxy.
 pub(super) struct Session {
@@ -25,16 +32,18 @@ pub(super) struct Session {
     variables: Variables,
     /// The step at which the last scenario failed. Step 0 is the implicit `connect`.
     pub(super) failure: Option<(usize, Failure)>,
+    /// The longest time that a step with a limit took in the last scenario.
+    slowest: Duration,
 }
 
 impl Session {
     pub(super) fn start(program: &Program, database: &Database) -> Result<Self, Failure> {
         let ports: Vec<_> = database.nodes.iter().map(|it| it.port).collect();
-        let proxy = Proxy::start(&ports)
-            .map_err(|source| Failure::Start { command: "bind".to_owned(), source })?;
+        let proxy = Proxy::start(&ports)?;
         let driver = Driver::start(program, &database.dir)?;
         let variables = Variables::default();
-        Ok(Self { program: program.clone(), driver, proxy, variables, failure: None })
+        let (program, slowest) = (program.clone(), Duration::ZERO);
+        Ok(Self { program, driver, proxy, variables, failure: None, slowest })
     }
 
     fn addresses(&self, count: usize) -> Value {
@@ -42,6 +51,31 @@ impl Session {
     }
 
     pub(super) fn step(&mut self, database: &Database, step: &Value) -> Result<(), Failure> {
+        let started = Instant::now();
+        self.check_step(database, step).map_err(|failure| match failure {
+            Failure::Mismatch(why) if step["timing"] == true => Failure::Late(why),
+            other => other,
+        })?;
+        let Some(limit) = step["within"].as_f64().map(Duration::from_secs_f64) else {
+            return Ok(());
+        };
+        let took = started.elapsed();
+        self.slowest = self.slowest.max(took);
+        let limit = database.recovery().map_or(limit, |it| limit.max(it + RECOVERY_MARGIN));
+        if took > limit {
+            return Err(Failure::Late(format!("it took {took:.2?}, but the limit is {limit:.2?}")));
+        }
+        Ok(())
+    }
+
+    fn check_step(&mut self, database: &Database, step: &Value) -> Result<(), Failure> {
+        if let Some(steps) = step["steps"].as_array() {
+            return steps.iter().try_for_each(|it| self.step(database, it));
+        }
+        if let Some(seconds) = step["sleep"].as_f64() {
+            thread::sleep(Duration::from_secs_f64(seconds));
+            return Ok(());
+        }
         if let Some(steps) = step["forwarded"].as_array() {
             return self.check_forwarded(database, steps, &step["returns"]);
         }
@@ -114,18 +148,49 @@ pub(super) fn run_scenario(
     sessions: &mut [Session],
     database: &mut Database,
 ) -> Result<(), Failure> {
-    database.start_stopped_nodes()?;
-    for (index, session) in sessions.iter_mut().enumerate() {
-        let saved = Map::from_iter([
-            ("proxies".to_owned(), session.addresses(usize::MAX)),
-            ("one".to_owned(), r#"{"amount":1}"#.into()),
-        ]);
-        session.variables = Variables { prefix: format!("s{number}d{index}-"), saved };
+    let mut pending = Vec::from_iter(sessions.iter_mut().enumerate());
+    for run in 1..=RUNS_MAX {
+        for (index, session) in &mut pending {
+            if let Some((step, why)) = &session.failure {
+                println!(
+                    "repeating {}: {}: step {step}: {why}",
+                    session.program.name, scenario.name
+                );
+                **session = Session::start(&session.program, database)?;
+            }
+            let saved = Map::from_iter([
+                ("proxies".to_owned(), session.addresses(usize::MAX)),
+                ("one".to_owned(), r#"{"amount":1}"#.into()),
+                ("authority".to_owned(), database.dir.join(AUTHORITY).display().to_string().into()),
+            ]);
+            session.variables = Variables { prefix: format!("s{number}d{index}r{run}-"), saved };
+            session.slowest = Duration::ZERO;
+        }
+        run_once(scenario, &mut pending, database)?;
+        if let Some(recovery) = database.recovery() {
+            let times =
+                pending.iter().map(|(_, it)| format!("{} {:.2?}", it.program.name, it.slowest));
+            let times = Vec::from_iter(times).join(", ");
+            println!("{}: the other nodes {recovery:.2?}, {times}", scenario.name);
+        }
+        pending.retain(|(_, it)| matches!(it.failure, Some((_, Failure::Late(_)))));
+        if pending.is_empty() {
+            break;
+        }
     }
+    Ok(())
+}
+
+fn run_once(
+    scenario: &Scenario,
+    sessions: &mut [(usize, &mut Session)],
+    database: &mut Database,
+) -> Result<(), Failure> {
+    database.start_stopped_nodes()?;
     let steps = Vec::from_iter(scenario.steps.iter().enumerate());
     for part in steps.split_inclusive(|(_, step)| is_server_fault(step)) {
         thread::scope(|scope| {
-            for session in sessions.iter_mut().filter(|it| it.failure.is_none()) {
+            for (_, session) in sessions.iter_mut().filter(|(_, it)| it.failure.is_none()) {
                 scope.spawn(|| {
                     let mut own = part.iter().filter(|(_, step)| !is_server_fault(step));
                     session.failure = own.find_map(|(index, step)| {

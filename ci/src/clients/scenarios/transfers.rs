@@ -5,9 +5,9 @@
 
 use super::database::{Database, eventually};
 use super::pattern::{check, field};
+use super::random::Random;
 use super::scenario::plain;
 use super::session::Session;
-use crate::bench::mix;
 use crate::error::Failure;
 use serde_json::{Value, json};
 use std::thread;
@@ -35,19 +35,6 @@ struct Entry {
     request: String,
 }
 
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(1);
-        mix(self.0)
-    }
-
-    fn below(&mut self, end: u8) -> u8 {
-        u8::try_from(self.next() % u64::from(end)).expect("the remainder is below a u8")
-    }
-}
-
 /// Returns the number of acknowledged transfers. The database must have the key rule `single`.
 pub(super) fn run(
     sessions: &mut [Session],
@@ -65,7 +52,7 @@ pub(super) fn run(
         let connect = json!({"call": "connect", "timeout": TIMEOUT_SECONDS, "eventually": true});
         session.step(database, &connect)?;
     }
-    let mut random = Random(mix(seed));
+    let mut random = Random::new(seed);
     let (mut entries, mut faults) = (Vec::new(), Vec::new());
     // Every kind of fault occurs before any is repeated.
     while faults.len() < fault_count {
@@ -110,7 +97,7 @@ fn round(
                     &json!({"fault": fault, "request": "EWRITE", "times": 1 + random.below(3)}),
                 )?;
             }
-            let mut own = Random(random.next());
+            let mut own = Random::new(random.next());
             threads.push(scope.spawn(move || {
                 (0..TRANSFERS).map(|_| transfer(session, &mut own)).collect::<Result<Vec<_>, _>>()
             }));
