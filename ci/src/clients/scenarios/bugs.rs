@@ -22,6 +22,18 @@ const EARLY_ACK: Bug = Bug {
 };
 const NO_DATABASE_ID: Bug =
     Bug { name: "a skipped check of the database id", scenario: "a restored database is refused" };
+const NO_WIDENING: Bug = Bug {
+    name: "a filter without the old names",
+    scenario: "queries and conditions match the old names",
+};
+const OLD_SNAPSHOT: Bug = Bug {
+    name: "a snapshot from before an erasure",
+    scenario: "an erasure outdates the snapshots of a model with erased",
+};
+const EARLY_WAIT: Bug = Bug {
+    name: "a wait that ignores a missing event",
+    scenario: "a projection commits each event once, and can be waited for",
+};
 
 const EDITS: &[Edit] = &[
     Edit {
@@ -84,7 +96,7 @@ const EDITS: &[Edit] = &[
         bug: NEW_ID,
         package: Package::Rust,
         file: "sierradb/client/src/store/session.rs",
-        old: "self.attempt(words, how, node, attempts.time_left())",
+        old: "self.attempt(words, how, node, &failover)",
         new: "self.attempt(&{
             let mut new = Cmd::new();
             for word in words.args_iter() {
@@ -95,7 +107,7 @@ const EDITS: &[Edit] = &[
                 };
             }
             new
-        }, how, node, attempts.time_left())",
+        }, how, node, &failover)",
     },
     Edit {
         bug: NO_CHECK,
@@ -117,6 +129,69 @@ const EDITS: &[Edit] = &[
         file: "sierradb/client/src/database_identity.rs",
         old: "if expected == found",
         new: "if !expected.is_nil()",
+    },
+    Edit {
+        bug: NO_WIDENING,
+        package: Package::Python,
+        file: "src/sierradb/_filter.py",
+        old: "for it in types.family(value)",
+        new: "for it in [value]",
+    },
+    Edit {
+        bug: OLD_SNAPSHOT,
+        package: Package::Python,
+        file: "src/sierradb/_snapshots.py",
+        old: r#"return f"{_AFTER_ERASURE}"#,
+        new: r#"return "" and f"{_AFTER_ERASURE}"#,
+    },
+    Edit {
+        bug: EARLY_WAIT,
+        package: Package::Python,
+        file: "src/sierradb/_projection.py",
+        old: "if not missing or missing > target:",
+        new: "if True:",
+    },
+    Edit {
+        bug: NO_WIDENING,
+        package: Package::TypeScript,
+        file: "src/filter.ts",
+        old: "(each) => types.family(each)",
+        new: "(each) => types.family(each).filter((it) => it === each)",
+    },
+    Edit {
+        bug: OLD_SNAPSHOT,
+        package: Package::TypeScript,
+        file: "src/snapshots.ts",
+        old: "if (notices) this.schema",
+        new: "if (notices && !this.name) this.schema",
+    },
+    Edit {
+        bug: EARLY_WAIT,
+        package: Package::TypeScript,
+        file: "src/projection.ts",
+        old: "if (!next) break;",
+        new: "if (!next || polls) break;",
+    },
+    Edit {
+        bug: NO_WIDENING,
+        package: Package::Rust,
+        file: "sierradb/client/src/store/event_types.rs",
+        old: "for name in self.missing(&selector.names)",
+        new: "for name in self.missing(&[])",
+    },
+    Edit {
+        bug: OLD_SNAPSHOT,
+        package: Package::Rust,
+        file: "sierradb/client/src/store/snapshots.rs",
+        old: "if notices == Value::Null",
+        new: "if notices == Value::Null || !name.is_empty()",
+    },
+    Edit {
+        bug: EARLY_WAIT,
+        package: Package::Rust,
+        file: "sierradb/client/src/store/projection.rs",
+        old: "if missing > Some(target)",
+        new: "if missing.is_some()",
     },
 ];
 

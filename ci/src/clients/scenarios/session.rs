@@ -160,6 +160,7 @@ pub(super) fn run_scenario(
             }
             let saved = Map::from_iter([
                 ("proxies".to_owned(), session.addresses(usize::MAX)),
+                ("driver".to_owned(), session.program.name.into()),
                 ("one".to_owned(), r#"{"amount":1}"#.into()),
                 ("authority".to_owned(), database.dir.join(AUTHORITY).display().to_string().into()),
             ]);
