@@ -180,6 +180,9 @@ impl Workload {
         let events = Vec::from_iter((0..SNAPSHOT_EVENTS).map(|_| self.new_event(stream)));
         self.call(json!({"call": "append", "stream": stream, "events": events}));
         self.load(stream);
+        if self.features.erasure {
+            self.erase(stream);
+        }
     }
 
     fn erase(&mut self, stream: &str) {

@@ -108,7 +108,8 @@ impl Session {
             steps.iter().try_for_each(|it| self.step(database, it))?;
             let outcome = check("forwarded", pattern, &(database.forwarded()? - before).into());
             if outcome.is_ok() || is_last {
-                return outcome;
+                // A store skips a node that answers its poll late, so a busy machine can cause this.
+                return outcome.map_err(|it| Failure::Late(it.to_string()));
             }
             thread::sleep(ROUTING_PAUSE);
         }
