@@ -60,7 +60,6 @@ test("data that a schema would refuse, strip or change is refused by its path, w
     [z.object({ a: z.int() }).transform(({ a }) => `${a}`), { a: 1, name: "secret" }, /strip data\.name/],
     [z.object({ at: z.date() }), { at: new Date() }, /no payload reads back.*data\.at/],
     [z.object({ at: z.any() }), { at: new Date() }, /no payload reads back.*data\.at/],
-    [z.object({}).transform(() => ({ at: Date.now() })), {}, /no payload reads back.*data\.at/],
     [z.string().refine(async () => true), "secret", /asynchronous/],
     [v.objectAsync({}), {}, /asynchronous/],
     [v.pipe(v.string(), v.transform((text) => JSON.parse(text))), "secret", /has thrown SyntaxError/],
@@ -71,6 +70,13 @@ test("data that a schema would refuse, strip or change is refused by its path, w
       assert.match(error.message, pattern);
       return !inspect(error).includes("secret");
     });
+  }
+});
+
+test("a schema that sets the time on every read is refused, however fast the write is", async () => {
+  await using store = await connect(server.address, { events: { Timed: z.object({}).transform(() => ({ at: Date.now() })) } });
+  for (let count = 0; count < 50; count++) {
+    await assert.rejects(store.append("timed", { type: "Timed", data: {} }), /no payload reads back.*data\.at/);
   }
 });
 
