@@ -24,7 +24,7 @@ jobs:
             target/fuzz/corpus
           key: nightly-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: nightly-
-      - run: sudo apt-get update && sudo apt-get install --yes redis-tools libhiredis-dev golang-go golang-github-gomodule-redigo-dev prometheus-redis-exporter
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql redis-tools libhiredis-dev golang-go golang-github-gomodule-redigo-dev prometheus-redis-exporter
       - run: pip install redis
       - run: cargo ci clients
       - run: ci/package/deb.sh && sudo dpkg --install target/deb/*.deb && sierradb --version

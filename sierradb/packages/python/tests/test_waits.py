@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from unittest import IsolatedAsyncioTestCase
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from support import PATIENCE_SECONDS, Paid, StoreTestCase, wait_until, warnings_of
 
@@ -83,6 +83,14 @@ class BlockingWaitsTest(StoreTestCase):
         group.start(self.calls.append)
         group.wait(store.append("a", Paid(1)), timeout=5)
         self.assertEqual(len(self.calls), 1)
+
+    def test_wait_retries_a_failing_position_and_names_it_as_the_cause(self) -> None:
+        receipt, error = self.store.append("a", Paid(1)), OSError("the database is down")
+        view = self.store.projection(prefix="b", position=Mock(side_effect=[error, None]))
+        view.wait(receipt)
+        with self.assertRaises(WaitTimeout) as caught:
+            self.store.projection(position=Mock(side_effect=error)).wait(receipt, timeout=0.1)
+        self.assertIs(caught.exception.__cause__, error)
 
     def test_a_projection_is_healthy_as_soon_as_it_can_read_its_mark(self) -> None:
         def read_mark() -> None:

@@ -92,12 +92,18 @@ class Projector:
 
     async def _reached(self, wait: Wait) -> str:
         runtime = self.client.runtime
-        try:
-            limit = wait.ends_at - time.monotonic()
-            return self.position_of(await runtime.within(limit, runtime.invoke(self.read_mark)))
-        except TimeoutError:
-            wait.check()
-            raise
+        while True:
+            try:
+                limit = wait.ends_at - time.monotonic()
+                mark = await runtime.within(limit, runtime.invoke(self.read_mark))
+            except Unfinished:
+                raise
+            except Exception as error:
+                if not wait.left():
+                    raise wait.late from error
+                await self.client.pause(min(limits.MARK_POLL_MAX_SECONDS, wait.left()))
+            else:
+                return self.position_of(mark)
 
     async def _first_match(self, wait: Wait, cursor: Word, *direction: Word) -> str:
         while True:
