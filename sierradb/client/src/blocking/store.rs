@@ -328,6 +328,11 @@ impl<E> Projection<E> {
     pub fn wait_for(&self, position: Position, timeout: Duration) -> Result<(), Error> {
         self.runtime.block_on(self.inner.wait_for(position, timeout))
     }
+
+    /// Waits until the read model has all events that are stored now. See [`store::Projection::wait_for_latest`].
+    pub fn wait_for_latest(&self, timeout: Duration) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.wait_for_latest(timeout))
+    }
 }
 
 impl<E> Clone for Projection<E> {

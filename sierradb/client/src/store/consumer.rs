@@ -16,6 +16,7 @@ use sierradb_protocol::{Delivery, Value};
 
 use super::error::Error;
 use super::event::{Event, RawEvent};
+use super::group::warn_if_narrow;
 use super::handler::{HandlerError, HandlerFuture, WorkerContext, failure_delay};
 use super::limits::{ACK_INTERVAL, WORKER_BLOCK_TIME};
 use super::router::Target;
@@ -57,7 +58,9 @@ impl Consumer {
         let send = |words, block| context.send(words, Target::Database, block);
         let Some(duration) = self.known_lease else {
             let info = send(words!["EGROUP", "INFO", group], Duration::ZERO).await?;
-            self.known_lease = Some(Duration::from_millis(GroupInfo::read(&info)?.lease_ms));
+            let info = GroupInfo::read(&info)?;
+            warn_if_narrow(&context.session, group, &info);
+            self.known_lease = Some(Duration::from_millis(info.lease_ms));
             return Ok(());
         };
         let mut words = words!["EGROUP", "READ", group, &self.name, "WITHPOSITION"];

@@ -20,7 +20,7 @@ use super::filter;
 use super::handler::HandlerError;
 use super::limits::{ACK_INTERVAL, PARKED_LIST_MAX, READ_BLOCK_TIME, SEEK_ATTEMPTS_MAX};
 use super::router::Target;
-use super::session::{BoxFuture, SendOptions, words};
+use super::session::{BoxFuture, SendOptions, Session, words};
 use super::warnings::Warning;
 use super::worker::{Worker, WorkerOptions};
 use super::write::Receipt;
@@ -54,10 +54,7 @@ impl<E> Group<E> {
         if filter.is_none() && start.is_none() && settings.0.is_empty() {
             match group.info().await {
                 Err(Error::NotFound { .. }) => {}
-                info => {
-                    group.warn_if_narrow(&info?);
-                    return Ok(group);
-                }
+                info => return info.map(|_| group),
             }
         }
         let (filter, types) = (filter.unwrap_or_default(), &store.scope.session.types);
@@ -71,7 +68,7 @@ impl<E> Group<E> {
         if wide != narrow && is_refusal(&created, OTHER_ARGUMENTS) {
             created = create(&narrow)?.await;
             if created.is_ok() {
-                group.warn_of_missing_names();
+                warn_of_missing_names(&store.scope.session, name);
             }
         }
         match created {
@@ -88,24 +85,6 @@ impl<E> Group<E> {
                 Err(Error::Invalid { message, code })
             }
             reply => reply.map(|_| group),
-        }
-    }
-
-    /// Warns if an alternative of the group's filter has only some names of a type.
-    fn warn_if_narrow(&self, info: &GroupInfo) {
-        let families = self.store.scope.session.types.families();
-        let names = filter::names_of_alternatives(&info.filter);
-        if names.iter().any(|it| !families.missing(it).is_empty()) {
-            self.warn_of_missing_names();
-        }
-    }
-
-    fn warn_of_missing_names(&self) {
-        if self.store.scope.session.warnings.is_first(Warning::NarrowGroup, &self.name) {
-            tracing::warn!(
-                group = self.name,
-                "the group misses events, because its filter lacks old or new names of their type: {WIDEN_ADVICE}"
-            );
         }
     }
 
@@ -502,5 +481,22 @@ impl GroupUpdate {
     fn set(mut self, keyword: &'static str, value: Option<impl ToString>) -> Self {
         self.0.insert(keyword, value.map_or_else(|| "NONE".to_owned(), |it| it.to_string()));
         self
+    }
+}
+
+/// Warns if an alternative of a group's filter has only some names of a type.
+pub(super) fn warn_if_narrow(session: &Session, group: &str, info: &GroupInfo) {
+    let names = filter::names_of_alternatives(&info.filter);
+    if names.iter().any(|it| !session.types.families().missing(it).is_empty()) {
+        warn_of_missing_names(session, group);
+    }
+}
+
+fn warn_of_missing_names(session: &Session, group: &str) {
+    if session.warnings.is_first(Warning::NarrowGroup, group) {
+        tracing::warn!(
+            group,
+            "the group misses events, because its filter lacks old or new names of their type: {WIDEN_ADVICE}"
+        );
     }
 }

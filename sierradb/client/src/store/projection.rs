@@ -107,6 +107,15 @@ impl<E> Projection<E> {
     pub async fn wait_for(&self, position: Position, timeout: Duration) -> Result<(), Error> {
         self.source.wait(Some(position), "", timeout).await
     }
+
+    /// Waits until the read model includes all matching events that are stored now, such as the notice of an erasure.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`wait_for`](Self::wait_for).
+    pub async fn wait_for_latest(&self, timeout: Duration) -> Result<(), Error> {
+        self.source.wait(None, "", timeout).await
+    }
 }
 
 impl<E> Clone for Projection<E> {

@@ -62,7 +62,8 @@ class UpgradesTest(StoreTestCase):
         self.store.group("g", type=Paid)
         store = self.connect(upgrades=UPGRADES)
         self.assertRaisesRegex(Invalid, r"seek\('pending'", store.group, "g", type=Paid)
-        store.group("g")
+        with store.group("g").start(print, concurrency=2):
+            store.group("g").wait(store.append("a", Paid(1)))
         store.group("g").seek("pending", type=Paid)
         store.group("g", type=Paid)
         self.assert_one(warnings, "lacks Credited, Older")

@@ -84,6 +84,22 @@ class BlockingWaitsTest(StoreTestCase):
         group.wait(store.append("a", Paid(1)), timeout=5)
         self.assertEqual(len(self.calls), 1)
 
+    def test_wait_for_the_latest_event_covers_an_erasure(self) -> None:
+        marks, erased = [""], []
+
+        def commit(events: list[Event], _old: str, new: str) -> None:
+            erased.extend(id for event in events for id in event.erased_ids)
+            marks.append(new)
+
+        view = self.store.projection(prefix="sierradb.erased.", position=lambda: marks[-1])
+        self.store.append("a", Paid(1))
+        view.wait("latest", timeout=0)
+        self.store.erase("a")
+        self.assertRaises(WaitTimeout, view.wait, "latest", timeout=0.1)
+        view.start(commit)
+        view.wait("latest")
+        self.assertEqual(len(erased), 1)
+
     def test_wait_retries_a_failing_position_and_names_it_as_the_cause(self) -> None:
         receipt, error = self.store.append("a", Paid(1)), OSError("the database is down")
         view = self.store.projection(prefix="b", position=Mock(side_effect=[error, None]))

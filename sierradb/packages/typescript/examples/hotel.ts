@@ -36,14 +36,13 @@ console.log(`${Object.keys({ ...first.versions, ...receipt.versions }).length} b
 const db = new sqlite.Database(":memory:");
 db.exec(`
   CREATE TABLE bookings (stream TEXT PRIMARY KEY, room INTEGER);
-  CREATE TABLE progress (mark TEXT);
-  INSERT INTO progress VALUES ('');
+  CREATE TABLE mark AS SELECT '' AS value;
 `);
-const view = store.projection({ prefix: "booking-", position: () => db.get("SELECT mark FROM progress")!.mark as string });
+const view = store.projection({ prefix: "booking-", position: () => db.get("SELECT value FROM mark")!.value as string });
 const worker = view.start((events, old, next) => {
   db.exec("BEGIN");
   try {
-    if (!db.run("UPDATE progress SET mark = ? WHERE mark = ?", [next, old]).changes) return;
+    if (!db.run("UPDATE mark SET value = ? WHERE value = ?", [next, old]).changes) return;
     for (const it of events) if (!it.isErased) db.run("INSERT INTO bookings VALUES (?, ?)", [it.stream, it.data.room]);
     db.exec("COMMIT");
   } finally {

@@ -3,7 +3,7 @@
 import { check, checkMilliseconds, checkName, checkOptions, isCount, isPlain, isPosition } from "./checks.js";
 import type { Client } from "./client.js";
 import { Denied, Invalid, NotFound, Parked, WaitTimeout } from "./errors.js";
-import { alternatives, FILTER, filterWords, missingType } from "./filter.js";
+import { alternatives, FILTER, filterWords } from "./filter.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
 import type {
@@ -18,8 +18,7 @@ const WIDEN = 'open the group by its name alone, and call seek("pending", <the s
 
 type PartitionReply = Record<"partition" | "next" | "lag" | "tries" | "parked" | "resumes_in", number> &
   Record<"consumer" | "last_error", Text | null>;
-type InfoReply = Omit<GroupInfo, "tries" | "partitions"> &
-  { max_tries: number | null; filter: Text[]; partitions: PartitionReply[] };
+type InfoReply = Omit<GroupInfo, "tries" | "partitions"> & { max_tries: number | null; partitions: PartitionReply[] };
 type ParkedReply = Record<"stream_version" | "partition" | "partition_sequence", number> &
   { stream_id: Text; reason: Text | null; retrying: boolean };
 
@@ -41,11 +40,7 @@ export class Group<E extends AnyEvent = AnyEvent> {
     const words = [...startWords(options.start ?? "earliest"), ...settings, ...filterWords(client.types, options)];
     if (Object.values(options).every((value) => value === undefined)) {
       try {
-        const missing = missingType(client.types, (await group.#send<InfoReply>("INFO")).filter.map(String));
-        if (missing) {
-          const problem = `the filter of group '${name}' lacks the type ${missing}, which \`upgrades\` joins to one that it has`;
-          client.warnings.once("family", name, problem, 'call seek("pending", <the same filter>) once to widen it');
-        }
+        await group.info();
         return group;
       } catch (error) {
         if (!(error instanceof NotFound)) throw error;

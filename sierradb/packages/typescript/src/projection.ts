@@ -46,10 +46,10 @@ export class Projection<E extends AnyEvent = AnyEvent, M extends Mark = Mark> {
     return new Worker(supervisor, [() => projector.step()], () => projector.isHealthy);
   }
 
-  /** Waits until the read model has a write or a position, in any process. After `timeout`, it throws `WaitTimeout`. */
+  /** Waits until the read model has a write, a position or the "latest" event, in any process, or throws `WaitTimeout`. */
   async wait(target: Receipt | string, options: { timeout?: number } = {}): Promise<void> {
     const isReceipt = typeof target !== "string";
-    check(isReceipt ? isPlain(target?.sequences) : isPosition(target), "wait needs a receipt or the position of an event");
+    check(isReceipt ? isPlain(target?.sequences) : target === "latest" || isPosition(target), "wait needs a receipt, a position or 'latest'");
     const { client, position: readMark } = this.#source;
     const wait = new Wait(client, options);
     let [stream] = isReceipt ? Object.keys(target.sequences) : [""];
@@ -57,7 +57,8 @@ export class Projection<E extends AnyEvent = AnyEvent, M extends Mark = Mark> {
     let cause: unknown;
 
     const hasApplied = async (): Promise<boolean> => {
-      const end = (isReceipt ? target.position : target) ?? (await this.#find(wait, ["LATEST", "REV"]))?.position;
+      const given = isReceipt ? target.position : target === "latest" ? undefined : target;
+      const end = given ?? (await this.#find(wait, ["LATEST", "REV"]))?.position;
       // The mark must reach this position before another search can have another result.
       let needed = "";
       for (let polls = 1; end !== undefined; polls++) {

@@ -10,6 +10,7 @@ import { check, checkCallback, checkOptions, isCount, stopTimeout } from "./chec
 import { backoff, type Client, type RequestOptions } from "./client.js";
 import { Closed, errorType, NotFound, Park, Unavailable } from "./errors.js";
 import { decodeRow, FIELDS, isSnapshot, type Row } from "./events.js";
+import { missingType } from "./filter.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
 import { after } from "./signals.js";
@@ -98,13 +99,25 @@ export function startWorker(job: Job, options: WorkerOptions): Worker {
   return new Worker(supervisor, Array.from({ length: concurrency }, () => consumer({ ...job, supervisor })));
 }
 
+/** Returns the group's lease, and warns if its filter has only some names of a type. */
+async function inspectGroup(context: Context): Promise<number> {
+  const { client, group } = context;
+  const { lease, filter } = await send<{ lease: number; filter: Text[] }>(context, "INFO", []);
+  const missing = missingType(client.types, filter.map(String));
+  if (missing) {
+    const problem = `the filter of group '${group}' lacks the type ${missing}, which \`upgrades\` joins to one that it has`;
+    client.warnings.once("family", group, problem, 'call seek("pending", <the same filter>) once to widen it');
+  }
+  return lease;
+}
+
 /** Returns a function that reads and handles one batch. */
 function consumer(context: Context): () => Promise<void> {
   const name = `${hostname().slice(0, 64)}-${randomBytes(8).toString("hex")}`;
   const words = [name, "BLOCK", limits.WORKER_BLOCK_MS, "WITHPOSITION", ...(context.inBatches ? ["WHOLE"] : []), ...FIELDS];
   let lease: number | undefined;
   return async () => {
-    lease ??= (await send<{ lease: number }>(context, "INFO", [])).lease;
+    lease ??= await inspectGroup(context);
     const sentAt = performance.now();
     const batch = await send<Batch | null>(context, "READ", words, { block: limits.WORKER_BLOCK_MS });
     if (!batch) return;

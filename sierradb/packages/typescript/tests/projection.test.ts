@@ -85,8 +85,9 @@ test("trimmed events warn once, and snapshots are neither applied nor waited for
   const table = new Table();
   const view = store.projection({ prefix: ["trimmed", "snapshot-"], position: table.position });
   await assert.rejects(view.wait(receipt, { timeout: 0 }), { name: "WaitTimeout", stream: "trimmed" });
+  await assert.rejects(view.wait("latest", { timeout: 0 }), WaitTimeout);
   await using worker = view.start(table.commit);
-  await view.wait(receipt);
+  await view.wait("latest");
   assert.deepEqual([table.versions, worker.isHealthy], [[1], true]);
   logger.expect(/trimmed events/);
 });

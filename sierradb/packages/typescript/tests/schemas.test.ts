@@ -127,7 +127,11 @@ test("a group with parked streams can be widened as its error says", async () =>
 
   await using store = await connect(server.address, { logger, upgrades: { Before: "After" } });
   await assert.rejects(store.group("widen", { type: "After" }), /by its name alone, and call seek\("pending"/);
-  const [group] = [await store.group("widen"), await store.group("widen")];
+  const group = await store.group("widen");
+  logger.expect();
+  const narrow = group.start(() => {}, { concurrency: 2 });
+  await group.wait(await store.append("widen-other", { type: "Other", data: {} }));
+  await narrow.stop();
   logger.expect(/group 'widen' lacks the type After/);
   await assert.rejects(group.seek("current", { type: "After" }), /seek\("pending"\)/);
   await group.seek("pending", { type: "After" });

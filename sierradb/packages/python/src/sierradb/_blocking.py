@@ -265,7 +265,7 @@ class Projection(Generic[E]):
         return Worker(self._projector.start(self._workers, commit, handler_timeout))
 
     def wait(self, receipt: Receipt | str, *, timeout: float = TIMEOUT_SECONDS) -> None:
-        """Waits until the read model includes a write or a position, or raises `WaitTimeout`."""
+        """Waits until the read model includes a write, a position or the "latest" event."""
         run(self._projector.wait(receipt, timeout))
 
 

@@ -56,7 +56,7 @@ class GroupCommands:
         check_names(options, GroupOptions)
         if not filters and not options:
             with suppress(NotFound):
-                self._check_filter((await self._send("INFO"))[b"filter"])
+                await self._send("INFO")
                 return
         filter = joined(alternatives(self.client.types, filters, options))
         settings = _settings({name: value for name, value in options.items() if value is not None})
@@ -75,7 +75,8 @@ class GroupCommands:
                 code=error.code,
             ) from None
 
-    def _check_filter(self, words: list[bytes]) -> None:
+    def check_filter(self, words: list[bytes]) -> None:
+        """Warns if an alternative of the stored filter has only some names of a type."""
         alternatives: list[set[str]] = [set()]
         rest = iter(words)
         for keyword in rest:

@@ -76,10 +76,12 @@ class Projector:
                 return
             # The newest matching event is at or after those of the write.
             target = receipt.position or await self._first_match(wait, "LATEST", "REV")
+        elif receipt == "latest":
+            target = await self._first_match(wait, "LATEST", "REV")
         elif isinstance(receipt, str) and re.fullmatch(POSITION, receipt):
             target = receipt
         else:
-            raise Invalid(f"wait needs a receipt or its position, not {receipt!r:.100}")
+            raise Invalid(f"wait needs a receipt, a position or 'latest', not {receipt!r:.100}")
         missing, pause = "", limits.MARK_POLL_MIN_SECONDS
         while (reached := await self._reached(wait)) < target:
             if reached >= missing:

@@ -73,6 +73,7 @@ class _GroupConsumer(Consumer):
     async def consume(self) -> None:
         if not self._lease:
             info = await self.worker.request(("EGROUP", "INFO", self._group))
+            GroupCommands(self._client, self._group).check_filter(info[b"filter"])
             self._lease = info[b"lease"] / 1000
         block, lease, sent = limits.WORKER_BLOCK_SECONDS, self._lease, time.monotonic()
         whole = ("WHOLE",) if self._in_batches else ()

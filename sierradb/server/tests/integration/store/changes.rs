@@ -5,11 +5,11 @@ use serde_json::json;
 use sierradb_client::store::ExpectedVersion::Any;
 use sierradb_client::store::{
     BoxError, Codec, Error, GroupOptions, Json, Model, Options, ReadAllOptions, Selector, Start,
-    Store, Upgrades,
+    Store, Upgrades, WorkerOptions,
 };
 
 use super::logs::Logs;
-use super::{Shop, start};
+use super::{PATIENCE, Shop, start};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Hotel {
@@ -64,6 +64,11 @@ async fn a_group_without_an_alias_opens_with_a_warning_until_it_is_widened() {
     store.group("g", options.clone()).await.unwrap();
     assert_eq!(logs.count("the group misses events"), 1);
     let group = connect().await.group("g", GroupOptions::new()).await.unwrap();
+    assert_eq!(logs.count("the group misses events"), 1);
+    let worker = group.start(WorkerOptions::new(), async |_| Ok(())).unwrap();
+    let receipt = store.append("a", [Hotel::Booked(1)], Any, None).await.unwrap();
+    group.wait(&receipt, PATIENCE).await.unwrap();
+    worker.stop().await.unwrap();
     assert_eq!(logs.count("the group misses events"), 2);
 
     group.seek(Start::Pending, Some(named("Booked").into()), None).await.unwrap();

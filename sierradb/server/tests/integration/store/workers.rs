@@ -156,7 +156,9 @@ async fn a_projection_warns_of_trimmed_events_but_not_of_a_lost_race() {
     };
     let parallel = view.start(WorkerOptions::new().concurrency(2), lose.clone());
     assert!(matches!(parallel, Err(Error::Invalid { .. })));
+    assert!(matches!(view.wait_for_latest(MOMENT).await, Err(Error::WaitTimeout { .. })));
     let worker = view.start(WorkerOptions::new(), lose).unwrap();
+    view.wait_for_latest(PATIENCE).await.unwrap();
     view.wait(&receipt, PATIENCE).await.unwrap();
     tokio::time::sleep(MOMENT).await;
     assert!(worker.is_healthy());
