@@ -230,6 +230,11 @@ impl Edit {
         arguments.extend(files.split('\0').filter(|it| root.join(it).is_file()));
         std::fs::create_dir_all(copy).map_err(Failure::file(copy))?;
         shell::output(root, "cp", &arguments)?;
+        if self.package == Package::TypeScript {
+            // Installing them again would take longer than the scenario.
+            let [installed, link] = [root, copy].map(|it| it.join(folder).join("node_modules"));
+            std::os::unix::fs::symlink(installed, &link).map_err(Failure::file(&link))?;
+        }
         let path = copy.join(folder).join(self.file);
         std::fs::write(&path, self.edited_text(root)?).map_err(Failure::file(&path))
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// `--quick` tries each failure with one in this many kinds of calls.
-const QUICK_SHARE: usize = 3;
+const QUICK_SHARE: usize = 4;
 
 pub(super) fn scenarios(failures: &[Value], calls: &[Value]) -> Vec<Value> {
     let mut scenarios = Vec::new();
