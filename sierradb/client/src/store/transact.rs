@@ -157,6 +157,8 @@ struct Decision {
     own_forbidden: Option<String>,
     /// Whether such a selector had been required before.
     is_required_again: bool,
+    /// The alternatives that `require_none` has got more than once.
+    repeated: Vec<Selector>,
     /// The number of events at the last `require_none`.
     checked_count: usize,
     events: Vec<EncodedEvent>,
@@ -200,6 +202,9 @@ impl Decision {
             [&it.names, &it.prefixes, &it.tags].map(|values| values.iter().cloned().collect())
         };
         for selector in selectors {
+            if self.required.contains(&as_sets(selector)) && !self.repeated.contains(selector) {
+                self.repeated.push(selector.clone());
+            }
             if let Some(event_type) = self.own_match(std::slice::from_ref(selector)) {
                 self.own_forbidden.get_or_insert(event_type);
                 self.is_required_again |= self.required.contains(&as_sets(selector));
@@ -214,6 +219,10 @@ impl Decision {
     ///
     /// In 0.7.0, a decision could append a claim and then require that none exists. That order only causes a warning.
     fn forbids_own_event(&self, scope: &KeyedSession) -> bool {
+        let matches_twice = |it| self.events.iter().filter(|event| event.matches(it)).count() > 1;
+        if self.repeated.iter().any(matches_twice) {
+            return true;
+        }
         let Some(event_type) = &self.own_forbidden else { return false };
         let forbids = self.is_required_again || self.events.len() > self.checked_count;
         if !forbids && scope.session.warnings.is_first(Warning::LateRequireNone, event_type) {

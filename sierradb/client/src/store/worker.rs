@@ -229,11 +229,12 @@ impl WorkerOptions {
         Self { concurrency, ..self }
     }
 
-    /// Sets how long one call of the handler may take. It then counts as a failure, and its future is dropped.
+    /// Sets how long one call of the handler may take. It then counts as a failure, and its future is dropped. Zero
+    /// changes nothing.
     ///
     /// A blocking handler cannot be interrupted, so it runs on while its event is delivered again. While 100 such calls
     /// run, the worker takes no more events.
     pub fn handler_timeout(self, handler_timeout: Duration) -> Self {
-        Self { handler_timeout, ..self }
+        if handler_timeout.is_zero() { self } else { Self { handler_timeout, ..self } }
     }
 }

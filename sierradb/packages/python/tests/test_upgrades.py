@@ -1,6 +1,8 @@
 """Upgrades, codecs and erasures, in combination."""
 
+import json
 from dataclasses import dataclass
+from decimal import Decimal
 
 from support import Paid, PickleCodec, StoreTestCase, account, add, warnings_of
 
@@ -24,6 +26,29 @@ class UpgradesTest(StoreTestCase):
         self.assertEqual(events, [("Paid", Paid(5))] * 2)
         with self.assertRaises(Conflict):
             store.transact(lambda tx: (tx.require_none(type=Paid), tx.append("b", Paid(1))))
+
+    def test_an_upgrade_never_bypasses_the_codec(self) -> None:
+        class Wrapped(Codec):
+            def decode(self, type: str, payload: bytes) -> object:
+                return super().decode(type, json.dumps(json.loads(payload)["data"]).encode())
+
+        self.store.call("EAPPEND", "a", "Old", "PAYLOAD", '{"data":{"amount":5}}')
+        renaming = self.connect(codec=Wrapped([Paid]), upgrades={"Old": Paid})
+        self.assertEqual(renaming.load(account, "a").state, 5)
+        converting = self.connect(codec=Wrapped([Paid]), upgrades={"Old": (Paid, dict)})
+        self.assertRaisesRegex(Invalid, "returns None for Old", converting.load, account, "a")
+
+    def test_a_rename_keeps_all_digits_and_each_step_gets_json(self) -> None:
+        digits = "1234567890.123456789012"
+        for name in ("Renamed", "First"):
+            self.store.call("EAPPEND", "a", name, "PAYLOAD", digits)
+        upgrades = {
+            "Renamed": "Exact",
+            "First": ("Second", lambda _: Decimal(7)),
+            "Second": ("Exact", lambda text: text + "0"),
+        }
+        store = self.connect(codec=Codec({"Exact": Decimal}), upgrades=upgrades)
+        self.assertEqual([it.data for it in store.read("a")], [Decimal(digits), Decimal(70)])
 
     def test_invalid_upgrades_are_refused_by_connect(self) -> None:
         for upgrades in ({"A": "B", "B": "A"}, {"Paid": Paid}, {"A": "B"}, {"A": (Paid, 1)}, [1]):

@@ -233,3 +233,25 @@ class StateValuesTest(StoreTestCase):
             (Recent, Recent(amounts=[1])),
         ):
             self.assertTrue(self.is_saved(annotation, state), state)
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    phone: str | None = None
+    kind: str = "person"
+    others: list["Patch"] = []
+    _cache: int = PrivateAttr(0)
+
+
+class PatchTest(StoreTestCase):
+    def test_a_field_that_was_not_set_is_not_stored_as_null(self) -> None:
+        warnings, store = warnings_of(self), self.connect(codec=Codec([Patch]))
+        patch = Patch(phone=None, others=[Patch(name="Ada")])
+        store.append("a", patch)
+        read = next(store.read("a")).data
+        self.assertEqual((read, warnings), (patch, []))
+        self.assertEqual(read.model_fields_set, {"phone", "kind", "others"})
+        self.assertNotIn("phone", read.others[0].model_fields_set)
+        patch._cache = 5
+        store.append("a", patch)
+        self.assert_one(warnings, "loses a private attribute")

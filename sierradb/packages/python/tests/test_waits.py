@@ -171,6 +171,9 @@ class AsyncioWaitsTest(StoreTestCase, IsolatedAsyncioTestCase):
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(fail())
             if len(tries) == 2:
+                with suppress(ExceptionGroup):
+                    async with asyncio.TaskGroup() as tasks:
+                        tasks.create_task(fail())
                 task = asyncio.create_task(asyncio.sleep(1))
                 task.cancel()
                 await task

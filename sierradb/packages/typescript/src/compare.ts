@@ -25,7 +25,8 @@ export function difference(name: string, value: unknown, copy: unknown, kind: "s
     if (typeof a === "function" && typeof b === "function") return undefined;
     if (!isObject(a) || !isObject(b)) return Object.is(a, b) || (!isState && a === b) ? undefined : "has another value";
     if (copies.get(a) === b) return undefined;
-    if (isState && !isImmutable(a)) {
+    // Even a frozen object has an identity, which `===` and `includes` compare.
+    if (isState) {
       if (copies.has(a)) return "is the same object as another part, and would become a separate copy";
       if (originals.has(b)) return "would become the same object as another part";
     }
@@ -67,11 +68,6 @@ export function showPath(path: readonly PropertyKey[]): string {
 
 function isObject(value: unknown): value is object {
   return typeof value === "object" && value !== null;
-}
-
-/** Freezing does not stop the methods of the built-in containers. */
-function isImmutable(object: object): boolean {
-  return Object.isFrozen(object) && !(types.isDate(object) || types.isMap(object) || types.isSet(object) || bytesOf(object));
 }
 
 /** The built-in classes exist once in each realm, and a test runner's sandbox is another realm. */

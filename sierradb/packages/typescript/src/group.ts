@@ -66,12 +66,12 @@ export class Group<E extends AnyEvent = AnyEvent> {
   }
 
   /** Calls `handler` for each event in the background, and again later if it throws or its promise rejects. */
-  start(handler: (event: DeliveredEvent<E>, context: HandlerContext) => unknown, options: WorkerOptions = {}): Worker {
+  start(handler: (event: DeliveredEvent<E> & HandlerContext) => unknown, options: WorkerOptions = {}): Worker {
     return startWorker({ client: this.#client, group: this.name, handler, inBatches: false }, options);
   }
 
   /** Calls `handler` with whole transactions. The group must not have tries or lanes. */
-  startBatches(handler: (events: DeliveredEvent<E>[], context: HandlerContext) => unknown, options: WorkerOptions = {}): Worker {
+  startBatches(handler: (events: (DeliveredEvent<E> & HandlerContext)[]) => unknown, options: WorkerOptions = {}): Worker {
     return startWorker({ client: this.#client, group: this.name, handler, inBatches: true }, options);
   }
 

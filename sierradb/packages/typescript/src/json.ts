@@ -38,7 +38,7 @@ export function fromJson(name: string, payload: Buffer, doubt?: Doubt): unknown 
 function isRounded(token: string): boolean {
   if (token.startsWith('"')) return false;
   const number = Number(token);
-  return !Number.isFinite(number) || (/^-?\d{16,}$/.test(token) && BigInt(token) !== BigInt(number));
+  return !Number.isFinite(number) || (/^-?\d{16,}$/.test(token) && (BigInt(token) !== BigInt(number) || `${number}` !== token));
 }
 
 function checkJson(value: unknown, path: Path, parents: object[], doubt?: Doubt): void {

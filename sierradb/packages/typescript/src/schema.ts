@@ -100,7 +100,7 @@ export class Schema {
   }
 }
 
-/** The keys that only a schema's output has, and those that only its input has. Items of an array count as one. */
+/** The keys that only a schema's output has, for which the items of an array count as one, and those that only its input has. */
 interface Changes {
   added: Set<string>;
   missing: Map<string, Path>;
@@ -120,8 +120,10 @@ function withDefaults(input: unknown, output: unknown, path: Path, changes: Chan
     const inner = [...path, key];
     if ((own === undefined) !== (other === undefined)) {
       const name = showPath(inner.filter((it) => typeof it !== "number"));
+      // Items can match different members of a union, but a long array must leave room for other keys.
+      const place = changes.missing.size < limits.MISSING_KEYS_MAX / 2 ? showPath(inner) : name;
       if (own === undefined) changes.added.add(name);
-      else if (changes.missing.size < limits.MISSING_KEYS_MAX) changes.missing.set(name, inner);
+      else if (changes.missing.size < limits.MISSING_KEYS_MAX) changes.missing.set(place, inner);
     }
     return [key, withDefaults(own, other, inner, changes)];
   });

@@ -2,7 +2,8 @@
 // the worker's health, and ends its work when the worker stops.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { checkMilliseconds } from "./checks.js";
+import { types } from "node:util";
+import { check, checkMilliseconds } from "./checks.js";
 import type { Client, RequestOptions } from "./client.js";
 import { Closed, Unavailable } from "./errors.js";
 import * as limits from "./limits.js";
@@ -42,7 +43,7 @@ export class Supervisor {
 
   /** A projection has no `group`. */
   constructor(readonly client: Client, handlerTimeout: number = limits.HANDLER_TIMEOUT_MS, private readonly group?: string) {
-    this.#handlerTimeout = checkMilliseconds("handlerTimeout", handlerTimeout);
+    this.#handlerTimeout = checkMilliseconds("handlerTimeout", handlerTimeout) || limits.HANDLER_TIMEOUT_MS;
     this.subject = group === undefined ? "a projection" : `group '${group}'`;
   }
 
@@ -112,8 +113,9 @@ export class Supervisor {
   }
 
   /** Does `call` in a span that links to the writers of the events. */
-  handle(events: readonly Event[], handler: (context: HandlerContext) => unknown): Promise<unknown> {
-    return inHandlerSpan(this.group, events, () => this.call(handler));
+  async handle(events: readonly Event[], handler: (context: HandlerContext) => unknown): Promise<void> {
+    const result = await inHandlerSpan(this.group, events, () => this.call(handler));
+    check(!types.isGeneratorObject(result), "the handler has returned a generator, which nothing runs: do its work before you return");
   }
 
   /** Waits for a function of the application until `handlerTimeout` or `quit`. A later result is ignored. */

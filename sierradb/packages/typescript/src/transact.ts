@@ -80,6 +80,8 @@ class Decision {
   readonly #loads = new Map<string, Promise<unknown>>();
   readonly #reads: Read<unknown>[] = [];
   /** The type of an own event that broke a later `requireNone`, and whether such a filter was required before too. */
+  /** The filters that were required more than once. */
+  readonly #repeated = new Map<string, Alternative>();
   #broken?: { type: string; isRepeated: boolean };
   #eventsAtLastRequire = 0;
   #uuidCount = 0;
@@ -119,9 +121,13 @@ class Decision {
       const problem = `decide has returned an event of type ${type}, which is not stored`;
       warnings.once("returned", type, problem, "pass it to tx.append instead");
     }
+    for (const alternative of this.#repeated.values()) {
+      const [, second] = this.events.filter((event) => matches(alternative, event));
+      if (second) this.#broken = { type: second.type, isRepeated: true };
+    }
     if (!this.#broken) return undefined;
     const { type, isRepeated } = this.#broken;
-    const problem = `the transaction has appended an event of type ${type} that a later requireNone forbids`;
+    const problem = `the transaction has appended an event of type ${type} that requireNone forbids`;
     if (isRepeated || this.events.length > this.#eventsAtLastRequire) return { error: alreadyExists(problem) };
     // Programs for 0.7.0 may append their claim first, and mean only the stored events.
     warnings.once("claim", type, problem, "call requireNone before append");
@@ -205,6 +211,7 @@ class Decision {
       const own = this.events.find((event) => matches(alternative, event));
       if (own && !this.#broken?.isRepeated) this.#broken = { type: own.type, isRepeated: this.forbidden.has(nameOf(alternative)) };
     }
+    for (const each of wanted) if (this.forbidden.has(nameOf(each))) this.#repeated.set(nameOf(each), each);
     for (const each of wanted) this.forbidden.set(nameOf(each), { words: wordsOf(each), start: 0 });
     this.#eventsAtLastRequire = this.events.length;
   }

@@ -15,12 +15,12 @@ import * as limits from "./limits.js";
 import type { Text } from "./link.js";
 import { after } from "./signals.js";
 import { Supervisor } from "./supervisor.js";
-import type { HandlerContext, Word, WorkerOptions } from "./types.js";
+import type { Word, WorkerOptions } from "./types.js";
 
 interface Job {
   client: Client;
   group: string;
-  handler: (argument: never, context: HandlerContext) => unknown;
+  handler: (argument: never) => unknown;
   inBatches: boolean;
 }
 
@@ -180,7 +180,11 @@ class Delivery {
       if (supervisor.isStopping) return this.#end("RELEASE", this.#next);
       try {
         const decoded = step.map((row) => Object.assign(decodeRow(client.types, row), { delivery }));
-        await supervisor.handle(decoded, (context) => handler((inBatches ? decoded : decoded[0]) as never, context));
+        await supervisor.handle(decoded, (context) => {
+          // A second argument would replace the default of a parameter that the handler already has.
+          for (const event of decoded) Object.defineProperty(event, "signal", { get: () => context.signal, configurable: true });
+          return handler((inBatches ? decoded : decoded[0]) as never);
+        });
       } catch (error) {
         if (supervisor.hasQuit) return;
         client.logger.error(`failed to handle group '${group}' from version ${version} of '${stream}'`, error);

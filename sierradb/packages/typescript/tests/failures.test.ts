@@ -110,7 +110,7 @@ test("the caller's limits hold on a frozen server", async () => {
   const receipt = await own.append("limits", event);
   const group = await own.group("limits", { prefix: "limits" });
   let signal: AbortSignal | undefined;
-  const worker = group.start((_, context) => ((signal = context.signal), never), { concurrency: 2 });
+  const worker = group.start((given) => ((signal = given.signal), never), { concurrency: 2 });
   await eventually(() => signal);
   assert.ok(worker.isHealthy);
   isFrozen = true;

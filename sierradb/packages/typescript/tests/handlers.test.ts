@@ -19,8 +19,8 @@ test("a handler that hangs is told and abandoned, and the other streams go on", 
   const group = await own.group("hang", { prefix: "hang-", tries: 1 });
   let signal: AbortSignal | undefined;
   let finish = (): void => {};
-  const worker = group.start(async ({ stream }, context) => {
-    if (stream === "hang-1") await new Promise((_, reject) => ((signal = context.signal), (finish = reject)));
+  const worker = group.start(async (given) => {
+    if (given.stream === "hang-1") await new Promise((_, reject) => ((signal = given.signal), (finish = reject)));
   }, { handlerTimeout: 100 });
   await group.wait(await own.append("hang-2", event));
   assert.deepEqual((await group.parked()).map(({ stream, reason }) => [stream, reason]), [["hang-1", "HandlerTimeout"]]);
@@ -62,4 +62,20 @@ test("a lease that a blocked event loop has lost is explained", async () => {
   group.start(() => calls++ || block(1000));
   await group.wait(receipt);
   assert.match(logger.warnings[0]!, /event loop was blocked.*worker thread/);
+});
+
+test("a handler keeps the defaults of its other parameters, also with a timeout of zero", async () => {
+  await using own = await connect(server.address);
+  const group = await own.group("defaults", { prefix: "defaults" });
+  const seen: boolean[] = [];
+  group.start(async (_, isDryRun = false) => seen.push(await sleep(20, isDryRun)), { handlerTimeout: 0 });
+  await group.wait(await own.append("defaults", event));
+  assert.deepEqual(seen, [false]);
+});
+
+test("a handler that returns a generator has failed", async () => {
+  await using own = await connect(server.address, { logger: new Log() });
+  const group = await own.group("generator", { prefix: "generator", tries: 1 });
+  group.start(() => (async function* () {})());
+  await assert.rejects(group.wait(await own.append("generator", event)), { name: "Parked" });
 });

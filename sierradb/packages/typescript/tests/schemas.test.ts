@@ -58,6 +58,10 @@ test("data that a schema would refuse, strip or change is refused by its path, w
     [z.object({ guests: z.array(z.object({})) }), { guests: [{ name: "secret" }] }, /strip data\.guests\[0\]\.name/],
     [v.object({ id: v.optional(v.string(), () => randomUUID()) }), { name: "secret" }, /strip data\.name/],
     [z.object({ a: z.int() }).transform(({ a }) => `${a}`), { a: 1, name: "secret" }, /strip data\.name/],
+    [
+      z.array(z.union([z.object({ k: z.literal("a") }), z.object({ note: z.string() }).transform(({ note }) => note)])),
+      [{ k: "a", note: "secret" }, { note: "kept" }], /strip data\[0\]\.note/,
+    ],
     [z.object({ at: z.date() }), { at: new Date() }, /no payload reads back.*data\.at/],
     [z.object({ at: z.any() }), { at: new Date() }, /no payload reads back.*data\.at/],
     [z.string().refine(async () => true), "secret", /asynchronous/],

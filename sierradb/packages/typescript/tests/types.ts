@@ -44,7 +44,7 @@ export async function schemasGiveTheTypes(): Promise<number> {
   const nights: Model<number, Hotel> = { initial: () => 0, evolve: (sum, it) => sum + (it.type === "Left" ? it.data.nights : 0) };
   const decide = (tx: Transaction<Hotel, InputOf<typeof events>>) => tx.append(tx.uuid(), { type: "Left", data: { nights: "1" } });
   await store.transact(decide);
-  (await store.group("g", { type: "Placed" })).start(({ data }, { signal }) => signal.aborted || data.at.getTime());
+  (await store.group("g", { type: "Placed" })).start(({ data, signal }) => signal.aborted || data.at.getTime());
   store.projection({ type: "Left", position: async () => "" }).start(([first], old) => first!.data.nights + old.length);
   // @ts-expect-error The old mark is whatever position returns.
   store.projection({ position: (): string | null => null }).start((_, old) => old.length);

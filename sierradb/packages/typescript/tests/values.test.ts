@@ -47,13 +47,13 @@ test("a state is saved only if it comes back exactly", async () => {
   const hidden = Object.defineProperty({}, "a", { value: 1 });
   const changed = [
     { a: -0 }, { a: undefined }, { get a() { return 1; } }, hidden, Object.create(null), { [Symbol()]: 1 },
-    [shallow, shallow], Object.assign([1], { a: 1 }), new (class List extends Array {})(), 2 ** 60,
+    [frozen, frozen], [shallow, shallow], Object.assign([1], { a: 1 }), new (class List extends Array {})(), 2 ** 60,
   ];
   for (const state of changed) {
     assert.equal(await isSaved(state), false);
     log.expect(/failed to save a snapshot/);
   }
-  for (const state of [[frozen, frozen], null, { b: 1, a: [1e21, 0.1] }]) assert.ok(await isSaved(state));
+  for (const state of [[frozen], null, { b: 1, a: [1e21, 0.1] }]) assert.ok(await isSaved(state));
   assert.ok(await isSaved([shallow.inner, new Map([[shallow.inner, date]]), date, Buffer.of(1), 1n, /a/g], cloning));
   assert.equal(await isSaved(new (class Bill {})(), cloning), false);
   log.expect(/state has another class/);
@@ -86,6 +86,10 @@ test("numbers that may change warn once for each type", async () => {
   await store.call("EAPPEND", "exact", "Large", "PAYLOAD", '[9007199254740992, "x 9007199254740993", 0.12345678901234567890]');
   await store.read("exact").toArray();
   log.expect();
+  await using other = await connect(server.address, { logger: log });
+  await store.call("EAPPEND", "printed", "Printed", "PAYLOAD", `${2n ** 60n}`);
+  await other.read("printed").toArray();
+  log.expect(/Printed, data is too large/);
   await store.call("EAPPEND", "large", "Large", "PAYLOAD", '{"a\\"": 1, "id": [9007199254740993]}');
   await store.call("EAPPEND", "large", "Charged", "METADATA", '{"rate":1e999}');
   await store.read("large").toArray();

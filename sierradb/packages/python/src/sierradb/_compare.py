@@ -97,7 +97,7 @@ def _is_plain_copy(left: Any, right: Any) -> bool:
         return bool(left == right)
     if cls is list:
         return len(left) == len(right) and all(map(_is_plain_copy, left, right))
-    if (names := _fields(_class(left))) is None:
+    if (names := _fields(_class(left))) is None or getattr(left, "__pydantic_private__", None):
         return False
     for name in names:
         if not _is_plain_copy(getattr(left, name, _MISSING), getattr(right, name, _MISSING)):
@@ -123,6 +123,9 @@ def _data_change(left: Any, right: Any, *, is_root: bool = False) -> Change | No
             return found
         else:
             pairs = _values(names, left, right)
+            if is_same_type and json.is_model(type(left)) and left.__pydantic_private__:
+                is_kept = left.__pydantic_private__ == right.__pydantic_private__
+                found = None if is_kept else Change("", "loses a private attribute", is_loss=False)
     elif isinstance(left, dict) and _fields(_class(right)) is not None:
         stored = json.decode(json.encode(right))  # has the names of renamed fields
         pairs = [("[…]", it, getattr(right, k, stored.get(k, _MISSING))) for k, it in left.items()]

@@ -48,15 +48,17 @@ def joined(alternatives: Sequence[Alternative]) -> list[Word]:
     return [word for alternative in alternatives for word in ("OR", *alternative)][1:]
 
 
-def first_match(alternative: Alternative, events: Sequence[Encoded]) -> int:
-    """Returns the index of the first event that the server would find, or else their number."""
+def matching(alternative: Alternative, events: Sequence[Encoded]) -> list[int]:
+    """Returns the indexes of the events that the server would find."""
     pairs = list(zip(alternative[::2], map(str, alternative[1::2]), strict=True))
     names, prefixes, tags = (tuple(v for k, v in pairs if k == it) for it in _KEYWORDS.values())
-    for index, event in enumerate(events):
-        is_named = (not names or event.type in names) and event.stream.startswith(prefixes or "")
-        if is_named and all(tag in event.tags for tag in tags):
-            return index
-    return len(events)
+    return [
+        index
+        for index, event in enumerate(events)
+        if (not names or event.type in names)
+        and event.stream.startswith(prefixes or "")
+        and all(tag in event.tags for tag in tags)
+    ]
 
 
 def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
@@ -73,6 +75,6 @@ def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
             raise Invalid(f"`{name}` needs one or more strings: omit it to match all events")
         if name == "type":
             values = list(dict.fromkeys(it for value in values for it in types.family(value)))
-        for value in values:
+        for value in sorted(values):  # equal filters must have equal arguments
             words += (keyword, value)
     return tuple(words)

@@ -4,6 +4,7 @@ The saved mark is the only truth. It is read again after every commit, so the ap
 have to report that another process was faster, and a commit with an unknown outcome is harmless.
 """
 
+import asyncio
 import re
 import time
 from collections.abc import Callable, Sequence
@@ -94,13 +95,14 @@ class Projector:
 
     async def _reached(self, wait: Wait) -> str:
         runtime = self.client.runtime
+        cancellations = runtime.cancellations()
         while True:
             try:
                 limit = wait.ends_at - time.monotonic()
                 mark = await runtime.within(limit, runtime.invoke(self.read_mark))
-            except Unfinished:
-                raise
-            except Exception as error:
+            except (Exception, asyncio.CancelledError) as error:
+                if isinstance(error, Unfinished) or runtime.cancellations() > cancellations:
+                    raise
                 if not wait.left():
                     raise wait.late from error
                 await self.client.pause(min(limits.MARK_POLL_MAX_SECONDS, wait.left()))

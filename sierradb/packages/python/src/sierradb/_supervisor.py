@@ -135,6 +135,11 @@ class Supervisor:
         self._abandoned -= {job for job in self._abandoned.copy() if not job.is_running()}
         return len(self._abandoned)
 
+    def is_cancelled(self, consumer: "Consumer") -> bool:
+        """Asks the watcher: before Python 3.13, a TaskGroup can leave a false mark on its task."""
+        jobs = self._jobs.get(consumer)
+        return not jobs or bool(jobs[1].task and jobs[1].task.cancelling())
+
     def _spawn(self, consumer: "Consumer") -> None:
         spawn, name = self.client.runtime.spawn, f"sierradb {self.subject}"
         self._jobs[consumer] = (
@@ -224,16 +229,13 @@ class Consumer(ABC):
         """Reports the current call as failed, and returns the consumer that takes over."""
 
     async def call(self, function: Callable[..., object], *arguments: object) -> object:
-        runtime = self.worker.client.runtime
-        # Before Python 3.13, a TaskGroup of an earlier call can leave this number above 0.
-        cancellations = runtime.cancellations()
         _call.set(call := _Call())
         self.worker.running_calls.add(call)
         self.current_call = call
         try:
-            return await runtime.invoke(function, *arguments)
+            return await self.worker.client.runtime.invoke(function, *arguments)
         except asyncio.CancelledError as error:
-            if runtime.cancellations() > cancellations:
+            if self.worker.is_cancelled(self):
                 raise
             raise HandlerCancelled("the handler has awaited a cancelled task") from error
         finally:

@@ -9,7 +9,7 @@ from . import _tracing as tracing
 from ._client import Client, backoff, jitter
 from ._errors import Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable
 from ._events import Encoded, check_stream, decode_maps, encode, key_words
-from ._filter import Alternative, Filter, Match, alternatives, first_match, joined
+from ._filter import Alternative, Filter, Match, alternatives, joined, matching
 from ._load import load
 from ._runtime import Unfinished
 from ._values import Event, Model, NewEvent, Receipt, S, Version, Word, check_names
@@ -68,7 +68,7 @@ class Decision:
 
     async def query(self, filters: Sequence[Filter], match: Match) -> list[Event]:
         wanted = self._alternatives(filters, match)
-        if any(first_match(it, self.events) < len(self.events) for it in wanted):
+        if any(matching(it, self.events) for it in wanted):
             self._client.warnings.once(
                 "tx.query leaves out the transaction's own events, and one of them matches: "
                 "check those in the decision, or use require_none"
@@ -84,6 +84,7 @@ class Decision:
         wanted = self._alternatives(filters, match)
         if not all(wanted):
             raise Invalid("require_none needs a filter, such as tags='name:ada'")
+        wanted = list(dict.fromkeys(wanted))
         self.forbidden += wanted
         self._events_before_forbidden += [len(self.events)] * len(wanted)
 
@@ -103,18 +104,23 @@ class Decision:
             )
         if len(distinct := set(self.forbidden)) > limits.CONDITIONS_MAX:
             return  # `commit` refuses it
-        first_matches = {it: first_match(it, self.events) for it in distinct}
+        matches = {it: matching(it, self.events) for it in distinct}
         # A program for 0.7.0 may append an event, and then require that no other one matches.
         checks_last = self._events_before_forbidden[-1:] == [len(self.events)]
         pairs = zip(self.forbidden, self._events_before_forbidden, strict=True)
         required: set[Alternative] = set()
         for alternative, count in pairs:
-            if first_matches[alternative] < count:
-                if not checks_last or alternative in required:
-                    message = (
-                        "the transaction itself has appended an event that require_none forbids"
-                    )
-                    raise Conflict(message, already_exists=True)
+            found, is_repeated = matches[alternative], alternative in required
+            is_earlier = found and found[0] < count
+            if (is_repeated and len(found) > 1) or (
+                is_earlier and (is_repeated or not checks_last)
+            ):
+                raise Conflict(
+                    "the transaction itself has appended an event that require_none forbids. "
+                    "If that event is meant to be the only one, call require_none before append",
+                    already_exists=True,
+                )
+            if is_earlier:
                 self._client.warnings.once(
                     "require_none matches an event that the transaction has appended, which is "
                     "only ignored at the end of a decision: call require_none before append"

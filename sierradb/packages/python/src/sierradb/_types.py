@@ -91,9 +91,13 @@ class EventTypes:
     def _upgrade(self, old: str, payload: bytes) -> Any:
         name, steps = self._upgrades[old]
         data = self.codec.decode(old, payload) if self._is_custom else None
-        if data is None:
-            data = json.decode(payload or b"{}")
+        if data is None and not steps:
+            return self.codec.decode(name, payload)
+        if data is None and self._is_custom:
+            raise Invalid(f"the codec returns None for {old}: let it return the data to upgrade")
         for step in steps:
+            if not self._is_custom:
+                data = json.decode((payload or b"{}") if data is None else json.encode(data))
             try:
                 data = step(data)
             except Exception as error:
