@@ -113,9 +113,11 @@ export class Supervisor {
   }
 
   /** Does `call` in a span that links to the writers of the events. */
-  async handle(events: readonly Event[], handler: (context: HandlerContext) => unknown): Promise<void> {
-    const result = await inHandlerSpan(this.group, events, () => this.call(handler));
-    check(!types.isGeneratorObject(result), "the handler has returned a generator, which nothing runs: do its work before you return");
+  handle(events: readonly Event[], handler: (context: HandlerContext) => unknown): Promise<unknown> {
+    return inHandlerSpan(this.group, events, async () => {
+      const isGenerator = types.isGeneratorObject(await this.call(handler));
+      check(!isGenerator, "the handler has returned a generator, which nothing runs: do its work before you return");
+    });
   }
 
   /** Waits for a function of the application until `handlerTimeout` or `quit`. A later result is ignored. */
