@@ -7,6 +7,7 @@ use sierradb_io::{NodeId, mutant};
 use tokio::sync::Notify;
 
 use super::foreign::{ContactKind, ForeignNode};
+use super::handshake::Greeting;
 use super::introduction::Introduction;
 use super::links::{Initiator, LinkContext};
 use super::transport::DialError;
@@ -22,6 +23,32 @@ pub(super) struct KnownAddresses {
     /// The latest address that was learned for each node.
     introduced: Mutex<BTreeMap<NodeId, String>>,
     address_added: Notify,
+    /// The node id and process id of each [`DialClaim`].
+    claimed: Mutex<BTreeSet<(NodeId, u64)>>,
+}
+
+/// The right to have an outgoing connection to a process.
+///
+/// Several tasks can dial one process, for example by name and by address. If two of them sent a greeting, the two nodes
+/// could register the connections in opposite orders, and each would close the one that the other keeps.
+pub(super) struct DialClaim<'a> {
+    known: &'a KnownAddresses,
+    process: (NodeId, u64),
+}
+
+impl KnownAddresses {
+    /// Returns `None` if another task has the claim for `peer`.
+    pub(super) fn claim(&self, peer: &Greeting) -> Option<DialClaim<'_>> {
+        let process = (peer.node, peer.boot_id);
+        let is_free = lock(&self.claimed).insert(process);
+        is_free.then(|| DialClaim { known: self, process })
+    }
+}
+
+impl Drop for DialClaim<'_> {
+    fn drop(&mut self) {
+        lock(&self.known.claimed).remove(&self.process);
+    }
 }
 
 /// How long to retry an address that does not answer.

@@ -11,7 +11,7 @@ use sierradb_io::{
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::dial::{KnownAddresses, RedialPolicy};
+use super::dial::{DialClaim, KnownAddresses, RedialPolicy};
 use super::foreign::{ForeignNode, ForeignNodes};
 use super::foreign_dials::{ForeignDials, LogThrottle};
 use super::frame::Kind;
@@ -282,7 +282,8 @@ impl LinkContext {
         &self,
         PeerStream { stream, key }: &mut PeerStream,
         maker: Initiator<'_>,
-    ) -> Result<Option<(Greeting, ConnectionInfo)>, session::CloseReason> {
+    ) -> Result<Option<(Greeting, ConnectionInfo, Option<DialClaim<'_>>)>, session::CloseReason>
+    {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
         let own = Greeting { is_waiting, ..self.own };
         match maker {
@@ -311,9 +312,11 @@ impl LinkContext {
                 if peer.node == self.own.node || self.lock().is_linked_with(&peer) {
                     return Ok(None);
                 }
+                let Some(claim) = self.known.claim(&peer) else { return Ok(None) };
                 session::send_greeting(stream, own).await?;
                 let address = Some(address.to_owned());
-                Ok(Some((peer, ConnectionInfo { dialer: own.node, address, key: key.take() })))
+                let way = ConnectionInfo { dialer: own.node, address, key: key.take() };
+                Ok(Some((peer, way, Some(claim))))
             }
             Initiator::Remote(ip, _place) => {
                 session::send_greeting(stream, own).await?;
@@ -328,7 +331,7 @@ impl LinkContext {
                 let peer = own.check_peer(peer).map_err(|refused| refused.to_string())?;
                 let address = dial_address(ip, peer.listen);
                 let way = ConnectionInfo { dialer: peer.node, address, key: key.take() };
-                Ok((peer.node != own.node).then_some((peer, way)))
+                Ok((peer.node != own.node).then_some((peer, way, None)))
             }
         }
     }
@@ -342,7 +345,7 @@ impl LinkContext {
         let greeted =
             self.io.timeout(LINK_DIAL_TIMEOUT, self.exchange_greetings(&mut wire, maker)).await;
         let greeted = greeted.ok_or_else(|| "the peer sent no greeting in time".to_owned())??;
-        let Some((peer, way)) = greeted else { return Ok(()) };
+        let Some((peer, way, _claim)) = greeted else { return Ok(()) };
         let Some(ticket) = self.admit(&mut wire.stream, peer, way).await? else {
             self.io.mark(site!("link.second_connection"));
             return Ok(());

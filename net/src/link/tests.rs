@@ -374,6 +374,46 @@ fn unresponsive_old_address_of_a_moved_node_is_probed_only_on_its_first_connecti
     });
 }
 
+/// A transport on which every address leads to node 1, after the same delay.
+struct AliasTransport(Io, LinkPort);
+
+impl Transport for AliasTransport {
+    fn connect<'a>(&'a self, _: &'a str) -> Fut<'a, Result<PeerStream, DialError>> {
+        Box::pin(async {
+            self.0.sleep(Duration::from_millis(10)).await;
+            self.1.connect(&super::multiaddr(test_address(1))).await
+        })
+    }
+
+    fn accept(&self) -> Fut<'_, Result<(PendingHandshake, Option<IpAddr>), String>> {
+        self.1.accept()
+    }
+
+    fn listen_addr(&self) -> SocketAddr {
+        self.1.listen_addr()
+    }
+}
+
+#[test]
+fn dialing_a_node_at_two_addresses_at_once_creates_one_link() {
+    for seed in 0..8 {
+        run_with(seed, SimConfig::default(), |world| async move {
+            let io = world.boot();
+            let callee = tcp_links(io.clone(), test_address(1), options(1)).await;
+            let port = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
+            let seeded =
+                LinkOptions { seeds: vec![super::multiaddr(test_address(5))], ..options(2) };
+            let caller =
+                Links::start(io.clone(), seeded, Arc::new(AliasTransport(io.clone(), port)));
+            caller.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
+            for links in [&callee, &caller] {
+                assert!(matches!(links.recv().await, LinkEvent::Up { .. }));
+                assert_eq!(io.timeout(Duration::from_secs(5), links.recv()).await, None);
+            }
+        });
+    }
+}
+
 #[test]
 fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
