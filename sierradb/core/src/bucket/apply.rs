@@ -249,6 +249,7 @@ impl LiveSegment {
             delta,
             used_len: crate::segment::file::FIRST_FRAME_OFFSET,
             checkpointed_len: crate::segment::file::FIRST_FRAME_OFFSET,
+            is_checkpoint_inherited: false,
             next_delta_offset: crate::checkpoint::delta::FIRST_OFFSET,
             end: None,
             is_rolled: false,

@@ -114,3 +114,13 @@ pub(crate) async fn append_delta(
     file.sync_data().await?;
     io.disk().sync_dir(dir).await
 }
+
+/// Makes the existing checkpoint of `segment` durable.
+///
+/// # Errors
+/// Fails on a disk error.
+pub(crate) async fn sync_checkpoint(io: &Io, dir: &Path, segment: u64) -> Result<(), DiskError> {
+    let path = dir.join(SegmentFile::Checkpoint.name(segment));
+    io.disk().open(&path, OpenOptions::WRITE).await?.sync_data().await?;
+    io.disk().sync_dir(dir).await
+}

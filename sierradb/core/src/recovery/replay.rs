@@ -375,6 +375,7 @@ impl<'a> Replay<'a> {
                     secondary: LiveSecondary::missing(),
                     used_len: end.end_offset,
                     checkpointed_len: end.end_offset,
+                    is_checkpoint_inherited: true,
                     next_delta_offset: recalled.next_delta_offset,
                     end: Some(end),
                     is_rolled: false,

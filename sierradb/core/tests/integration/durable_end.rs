@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sierradb::{AppendError, Database, DatabaseOptions, OpenError, PartitionId, ReadError};
-use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
+use sierradb_io::{Io, OpenOptions};
 use uuid::Uuid;
 
 use crate::support::{DIR, boot_and_open, no_reserve_options, one_event};
@@ -213,5 +213,22 @@ fn closing_a_corrupt_bucket_keeps_its_checkpoint() {
         db.close().await;
         let after = host.current_image(file("0000000001.ckp")).unwrap();
         assert!(after == before, "a shorter log must not be noted over a longer one");
+    });
+}
+
+#[test]
+fn a_checkpoint_that_a_kill_left_unsynced_is_durable_after_the_next_close() {
+    run(5, |host| async move {
+        let (io, db) = open(&host).await;
+        assert_eq!(append(&db, 0).await, Ok(0));
+        db.close().await;
+        let path = file("0000000001.ckp");
+        let whole = host.current_image(&path).unwrap();
+        host.put_file(&path, &[]);
+        let unsynced = io.disk().open(&path, OpenOptions::WRITE).await.unwrap();
+        unsynced.write_all_at(vec![whole.clone().into()], 0).await.unwrap();
+        host.kill();
+        open(&host).await.1.close().await;
+        assert!(host.durable_image(&path).unwrap() == whole);
     });
 }

@@ -32,6 +32,8 @@ pub(crate) struct LiveSegment {
     pub(crate) used_len: u64,
     /// The offset up to which the checkpoint covers the segment.
     pub(crate) checkpointed_len: u64,
+    /// Whether an earlier process wrote the last delta. It may have been killed before the sync.
+    pub(crate) is_checkpoint_inherited: bool,
     /// Where the next delta belongs in the checkpoint file.
     pub(crate) next_delta_offset: u64,
     /// The last committed frame; `None` if there is none.
