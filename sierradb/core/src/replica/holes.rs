@@ -8,9 +8,12 @@
 //! - Nothing is truncated.
 //! - The first hole begins with an invalid magic until everything else is durable. After a crash, recovery therefore
 //!   stops at the same position, and cannot take the rest of a half-filled hole for a torn write.
+//! - So do the headers with which recovery would accept an index file or a checkpoint, and skip the first hole. The
+//!   magics become valid in log order.
 //! - Erased content does not stay. A tombstone comes after its events, so recovery has discarded any record that events
 //!   in a hole were redacted, and the reopened bucket redacts them again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,6 +23,7 @@ use super::ReplicaLog;
 use super::entry::decode_members;
 use super::hole_proof::{EntrySource, LocalSegment, Patch, READ_AHEAD_BYTES, prove_filling};
 use crate::cache::cached_file::read;
+use crate::checkpoint::file::load_checkpoint;
 use crate::directory::corrupt_copies::save_copy;
 use crate::directory::overwrite::open_view;
 use crate::directory::state_file::{LoadedState, StateFile};
@@ -42,9 +46,9 @@ impl ReplicaLog {
         }
         let (mut position, data_end) = (self.write_position(), self.data_end().await?);
         let header = LocalSegment::open(self, position.header().number).await?.header().await?;
-        let mut withheld = None;
+        let (anchors, mut withheld) = (self.recovery_anchors(position).await, Vec::new());
         loop {
-            if withheld.is_some() || header == Some(*position.header()) {
+            if !withheld.is_empty() || header == Some(*position.header()) {
                 position = self.skip_intact(position).await?;
             }
             let filling = prove_filling(self, source, position, data_end).await?;
@@ -52,7 +56,7 @@ impl ReplicaLog {
                 return Ok(false);
             }
             let Some(filling) = filling else {
-                if withheld.is_some()
+                if !withheld.is_empty()
                     && let Some(later) = self.later_segment(position, data_end.0).await?
                 {
                     position = later;
@@ -61,12 +65,25 @@ impl ReplicaLog {
                 break;
             };
             for patch in filling.patches {
-                self.apply_patch(patch, &mut withheld).await?;
+                self.apply_patch(patch, &anchors, &mut withheld).await?;
             }
             position = filling.end;
         }
-        let Some(magic) = withheld else { return Ok(false) };
-        self.write_patch(magic).await.map(|()| true)
+        let is_repaired = !withheld.is_empty();
+        for magic in withheld {
+            self.write_patch(magic).await?;
+        }
+        Ok(is_repaired)
+    }
+
+    /// Returns the segment and offset of each header against which recovery verifies the checkpoint or the index file
+    /// of the segment at `position`.
+    async fn recovery_anchors(&self, position: ActiveSegment) -> Vec<(u64, u64)> {
+        let (bucket, header) = (&self.shared.bucket, position.header());
+        let hash_seed = bucket.segment_set.hash_seed();
+        let end = load_checkpoint(&bucket.io, &self.shared.files.dir, header, hash_seed).await.end;
+        let frames = end.into_iter().flat_map(|it| [it.last_frame_offset, it.end_offset]);
+        frames.map(|offset| (header.number, offset)).chain([(header.number + 1, 0)]).collect()
     }
 
     pub(super) fn write_position(&self) -> ActiveSegment {
@@ -162,11 +179,13 @@ impl ReplicaLog {
         }
     }
 
-    /// Saves the corrupt bytes and replaces them. The first byte of the first patch goes to `withheld` instead.
+    /// Saves the corrupt bytes and replaces them. The first byte of the first patch, and the bytes at `anchors`, go to
+    /// `withheld` instead.
     async fn apply_patch(
         &self,
         mut patch: Patch,
-        withheld: &mut Option<Patch>,
+        anchors: &[(u64, u64)],
+        withheld: &mut Vec<Patch>,
     ) -> Result<(), DiskError> {
         let (bucket, dir) = (&self.shared.bucket, &self.shared.files.dir);
         let (segment, offset, len) = (patch.segment, patch.offset, patch.bytes.len() as u64);
@@ -174,17 +193,22 @@ impl ReplicaLog {
         for frame in frames {
             self.save_change(&frame).await?;
         }
-        let mut is_start_readable = true;
-        if let Some(file) = LocalSegment::open(self, segment).await?.file {
-            let file: Arc<dyn File> = file;
-            save_copy(&bucket.io, dir, segment, &file, offset..offset + len).await?;
-            is_start_readable = is_readable(file.as_ref(), offset).await?;
+        let file = LocalSegment::open(self, segment).await?.file.map(|it| it as Arc<dyn File>);
+        if let Some(file) = &file {
+            save_copy(&bucket.io, dir, segment, file, offset..offset + len).await?;
         }
-        if let Some(first) = patch.bytes.first_mut().filter(|_| withheld.is_none()) {
-            let bytes = vec![std::mem::replace(first, UNREADABLE)];
-            *withheld = Some(Patch::new(segment, offset, bytes));
-            if is_start_readable {
-                self.write_patch(Patch::new(segment, offset, vec![UNREADABLE])).await?;
+        let anchors = anchors.iter().filter(|it| it.0 == segment).map(|it| it.1);
+        let magics: BTreeSet<u64> = anchors.chain(withheld.is_empty().then_some(offset)).collect();
+        for &at in magics.range(offset..) {
+            let index = usize::try_from(at - offset).unwrap_or(usize::MAX);
+            let Some(byte) = patch.bytes.get_mut(index) else { break };
+            withheld.push(Patch::new(segment, at, vec![std::mem::replace(byte, UNREADABLE)]));
+            let is_writable = match &file {
+                Some(file) => is_readable(file.as_ref(), at).await?,
+                None => true,
+            };
+            if is_writable {
+                self.write_patch(Patch::new(segment, at, vec![UNREADABLE])).await?;
             }
         }
         self.write_patch(patch).await?;

@@ -141,13 +141,22 @@ fn a_flipped_bit_anywhere_in_the_last_entry_is_repaired() {
     }
 }
 
-#[test]
-fn a_repair_can_lose_power_at_any_point() {
+/// Cuts the power at each step of the repair of what `corrupt` does, and asserts that the next startup finishes it.
+fn assert_survives_power_loss(committed: Option<u64>, corrupt: fn(&SimHost)) {
     let is_finished = |operation: u64| {
         run(operation, |host| async move {
             let mut copies = Copies(vec![fill(&host).await]);
-            assert!(host.overwrite(path(2), 50_000, &[0; 10_000]));
-            assert!(host.overwrite(path(3), 0, &[0; 16_000]));
+            if let Some(index) = committed {
+                let io = host.boot();
+                let (database, log) = open(&io).await;
+                log.commit(index);
+                io.sleep(Duration::from_secs(10)).await; // lets the store write its indexes
+                database.close().await;
+                host.kill();
+            }
+            let images = || [1, 2, 3].map(|it| host.durable_image(path(it)).unwrap());
+            let before = images();
+            corrupt(&host);
             let (database, log) = open(&host.boot()).await;
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
             let is_finished = host.until_crash(log.repair_holes(&mut copies)).await.is_some();
@@ -155,10 +164,41 @@ fn a_repair_can_lose_power_at_any_point() {
             host.power_loss();
             drop((database, log));
             assert_heals(&host, &mut copies).await;
+            for (before, after) in before.iter().zip(images()) {
+                let differs = before.iter().zip(&after).position(|(old, new)| old != new);
+                assert_eq!(differs, None, "operation {operation}");
+            }
             is_finished
         })
     };
     assert!((1..1_000).position(is_finished) > Some(10));
+}
+
+#[test]
+fn a_repair_can_lose_power_at_any_point() {
+    assert_survives_power_loss(None, |host| {
+        assert!(host.overwrite(path(2), 50_000, &[0; 10_000]));
+        assert!(host.overwrite(path(3), 0, &[0; 16_000]));
+    });
+}
+
+#[test]
+fn an_index_file_does_not_hide_an_interrupted_repair() {
+    assert_survives_power_loss(Some(LAST), |host| {
+        assert!(host.flip_bit(path(1), 5_000, 3));
+        assert!(host.flip_bit(path(2), 20, 3));
+    });
+}
+
+#[test]
+fn a_checkpoint_does_not_hide_an_interrupted_repair() {
+    assert_survives_power_loss(Some(LAST - 1), |host| {
+        // Recovery ignores the checkpoint, because the frames on both sides of its end are corrupt.
+        let end = used_len(host, 3);
+        for offset in [8_000, end - 1_000, end - 20] {
+            assert!(host.flip_bit(path(3), offset, 3));
+        }
+    });
 }
 
 #[test]
