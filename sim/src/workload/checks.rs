@@ -181,11 +181,20 @@ impl Oracle {
     }
 
     /// Returns the partition key of a stream, from the workload's keys or else from the stream's first durable event.
+    /// An empty stream gets any key of its partition, because its default key could lead to another one.
     pub fn key_of(&self, stream: &StreamKey) -> Option<Uuid> {
         self.keyspace.key_of(stream).or_else(|| {
             let disk_log = self.disk_log.borrow();
-            let first = disk_log.event_ids(stream.0, Some(&stream.1.clone().into())).first()?;
-            Some(Uuid::from_u128(disk_log.events().get(first)?.partition_key))
+            let first = disk_log.event_ids(stream.0, Some(&stream.1.clone().into())).first();
+            let key = match first {
+                Some(id) => disk_log.events().get(id)?.partition_key,
+                None => {
+                    let ledger = self.ledger.borrow();
+                    let mut submissions = ledger.ops().map(|(_, op)| &op.submission);
+                    submissions.find(|it| it.partition == stream.0)?.partition_key
+                }
+            };
+            Some(Uuid::from_u128(key))
         })
     }
 
