@@ -38,11 +38,12 @@ const FIXED: [(u64, &str); 9] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 4] = [
+const FIXED_REPLICAS: [(u64, &str); 5] = [
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
     (0xe78a_b7ec, "with a short read-ahead, two unreadable pages were taken for a failed disk"),
     (0x79b3_ff5c, "with a short read-ahead, startup read the same pages again for each 8 bytes"),
+    (0x525d_96d3, "startup rewrote the frames of a full segment, and never synced them"),
 ];
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because

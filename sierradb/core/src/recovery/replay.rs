@@ -231,7 +231,7 @@ impl<'a> Replay<'a> {
         let checkpointed = recalled.end.map_or(0, |end| end.end_offset);
         let (mut live, position) = self.resume_at_checkpoint(candidate, header, recalled).await;
         self.index_before_checkpoint(&mut live);
-        let scanned = self.scan_frames(candidate, position, &mut live).await?;
+        let scanned = self.scan_frames(candidate, position, later, &mut live).await?;
         let mut active = scanned.0;
         let end = active.end();
         (self.last_index, self.end) = (end.next_index - 1, Some(end));
@@ -398,6 +398,7 @@ impl<'a> Replay<'a> {
         &mut self,
         candidate: &FoundSegment,
         position: ActiveSegment,
+        later: &[FoundSegment],
         live: &mut LiveSegment,
     ) -> Result<(ActiveSegment, Option<crate::segment::reader::BadFrame>), OpenError> {
         let reader = FrameReader::open(candidate.scanned.clone(), position).await?.exclusive();
@@ -407,6 +408,10 @@ impl<'a> Replay<'a> {
         if self.mode == ReplayMode::Repair {
             self.unsynced = Some(UnsyncedFrames::new(candidate.file.clone(), &position));
         }
+        // The next segment's header proves that the frames before it were synced.
+        let next = later.first().and_then(|it| it.header.as_ref().ok());
+        let next = next.filter(|it| (it.group, it.number) == (header.group, header.number + 1));
+        let rolled_index = next.map_or(0, |it| it.first_index.saturating_sub(1));
         loop {
             let term_before = reader.segment().end().last_term;
             match reader.next().await {
@@ -417,9 +422,8 @@ impl<'a> Replay<'a> {
                         let is_alone = self.tail.is_none();
                         let hint = if is_alone { frame.header.commit_hint } else { 0 };
                         let bytes = reader.stored_bytes(&frame);
-                        unproven
-                            .push_frame(frame.header.index, bytes, self.durable_index.max(hint))
-                            .await?;
+                        let durable_index = self.durable_index.max(hint).max(rolled_index);
+                        unproven.push_frame(frame.header.index, bytes, durable_index).await?;
                     }
                     if let Err(cause) = self.add_frame(frame, &segment, term_before, live) {
                         self.record_corruption(candidate.number, offset, &cause.to_string());
