@@ -120,16 +120,18 @@ impl LocalSegment {
 }
 
 /// Returns the proven contents of the hole at `start`, or `None` if the copies provide none. The local files can prove
-/// nothing from the segment and offset `data_end` on.
+/// nothing from the segment and offset `data_end` on. A header that lacks only a `withheld` byte counts as intact.
 pub(super) async fn prove_filling(
     log: &ReplicaLog,
     source: &mut dyn EntrySource,
     start: ActiveSegment,
+    withheld: &[Patch],
     data_end: (u64, u64),
 ) -> Result<Option<Filling>, DiskError> {
     // A copy with different entries spoils a run, so each copy is preferred once.
     for preferred in 0..source.copy_count().max(1) {
-        if let Some(filling) = try_copies(log, source, preferred, start, data_end).await? {
+        if let Some(filling) = try_copies(log, source, preferred, start, withheld, data_end).await?
+        {
             return Ok(Some(filling));
         }
     }
@@ -141,12 +143,17 @@ async fn try_copies(
     source: &mut dyn EntrySource,
     preferred: usize,
     start: ActiveSegment,
+    withheld: &[Patch],
     data_end: (u64, u64),
 ) -> Result<Option<Filling>, DiskError> {
     let mut filling = Filling { patches: Vec::new(), end: start };
     let mut file = LocalSegment::open(log, start.header().number).await?;
     let mut next_file = LocalSegment::open(log, start.header().number + 1).await?;
-    if start.end().end_offset == FIRST_FRAME_OFFSET && file.header().await? != Some(*start.header())
+    let is_withheld =
+        withheld.iter().any(|it| (it.segment, it.offset) == (start.header().number, 0));
+    if start.end().end_offset == FIRST_FRAME_OFFSET
+        && !is_withheld
+        && file.header().await? != Some(*start.header())
     {
         filling.push_header(*start.header());
     }

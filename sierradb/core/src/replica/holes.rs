@@ -51,7 +51,7 @@ impl ReplicaLog {
             if !withheld.is_empty() || header == Some(*position.header()) {
                 position = self.skip_intact(position).await?;
             }
-            let filling = prove_filling(self, source, position, data_end).await?;
+            let filling = prove_filling(self, source, position, &withheld, data_end).await?;
             if self.shared.files.stop.is_cancelled() {
                 return Ok(false);
             }

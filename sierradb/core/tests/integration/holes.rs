@@ -187,6 +187,7 @@ fn an_index_file_does_not_hide_an_interrupted_repair() {
     assert_survives_power_loss(Some(LAST), |host| {
         assert!(host.flip_bit(path(1), 5_000, 3));
         assert!(host.flip_bit(path(2), 20, 3));
+        assert!(host.flip_bit(path(2), 5_000, 3));
     });
 }
 
