@@ -245,7 +245,7 @@ impl LogReader {
             self.enter_segment(image, self.segment)?;
         }
         match self.read_frame(image) {
-            Err(StopReason::Nothing) if self.offset > HEADER_LEN || self.segment > 1 => {
+            Err(StopReason::Nothing) => {
                 let before = self.clone();
                 let next = self.segment + 1;
                 let entered = self.enter_segment(image, next).and_then(|()| self.read_frame(image));
