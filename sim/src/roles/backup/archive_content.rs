@@ -26,12 +26,15 @@ pub(super) struct ArchivedEvent {
 pub(super) struct ArchiveContent {
     pub(super) catalog: Catalog,
     pub(super) logs: Vec<Vec<ArchivedEvent>>,
+    /// The removals up to the end of what an unfinished run has copied. A restore applies their erasures.
+    copied_removals: Removals,
 }
 
 impl ArchiveContent {
     fn read(dir: &DirView, catalog: Catalog) -> CheckResult<Self> {
         let mut logs = Vec::new();
-        for (bucket, end) in (0..).zip(&catalog.logs) {
+        let mut copied_removals = Removals::new(u16::try_from(catalog.logs.len()).unwrap_or(1));
+        for ((bucket, listed), end) in (0..).zip(&catalog.logs).zip(&catalog.ends) {
             let (files, mut reader, mut log) =
                 (dir.bucket(bucket), LogReader::new(bucket), Vec::new());
             while (log.len() as u64) < end.events {
@@ -46,9 +49,12 @@ impl ArchiveContent {
                 let archived = |event| ArchivedEvent { event, is_note, segment };
                 log.extend(frame.events.into_iter().map(archived));
             }
+            let mut notes = log.iter().filter(|it| it.is_note && it.event.stream == "removals");
+            notes.try_for_each(|it| copied_removals.add(bucket, &it.event))?;
+            log.truncate(to_usize(listed.events));
             logs.push(log);
         }
-        Ok(Self { catalog, logs })
+        Ok(Self { catalog, logs, copied_removals })
     }
 
     fn events(&self) -> impl Iterator<Item = &SeenEvent> {
@@ -70,14 +76,15 @@ impl ArchiveContent {
         Ok(move |event: &SeenEvent| removals.state(event.position(), u64::MAX))
     }
 
-    /// Checks that each pair is an earlier and a later copy of an event, and that `snapshot` has lost no content.
+    /// Checks that each pair is an earlier and a later copy of an event, and that `snapshot` has lost no content
+    /// except what is erased `now`.
     fn check_copies<'a>(
         &self,
         snapshot: Option<&Snapshot>,
+        now: impl Fn(&SeenEvent) -> EventState,
         mut pairs: impl Iterator<Item = (&'a SeenEvent, &'a SeenEvent)>,
     ) -> CheckResult {
-        let (then, now) =
-            (self.event_states(snapshot)?, self.event_states(self.catalog.snapshots.last())?);
+        let then = self.event_states(snapshot)?;
         pairs.try_for_each(|(old, new)| {
             let is_right = new == old
                 || (new.is_later_copy_of(old) && (then(new).is_final || now(new).is_erased));
@@ -96,7 +103,8 @@ impl ArchiveContent {
     ) -> CheckResult {
         for (bucket, log) in (0..).zip(&before.logs) {
             let events: Vec<_> = restored.events(bucket).collect();
-            self.check_copies(Some(snapshot), log.iter().map(|it| &it.event).zip(&events))?;
+            let now = |it: &SeenEvent| self.copied_removals.state(it.position(), u64::MAX);
+            self.check_copies(Some(snapshot), now, log.iter().map(|it| &it.event).zip(&events))?;
         }
         let words = erased::erased_markers(before.events());
         let files = erased::files_in(&restored.host, &restored.dir);
@@ -117,7 +125,8 @@ impl Archive {
         let snapshots = spare.iter().chain([&content.catalog]).flat_map(|it| &it.snapshots);
         let oldest = snapshots.min_by_key(|it| it.total_events());
         let pairs = content.events().filter_map(|it| Some((self.known.get(&it.position())?, it)));
-        content.check_copies(oldest, pairs)?;
+        let now = content.event_states(content.catalog.snapshots.last())?;
+        content.check_copies(oldest, now, pairs)?;
         self.known = content.events().map(|it| (it.position(), it.clone())).collect();
         Ok(Some(content))
     }
