@@ -69,7 +69,7 @@ pub use copy::Pace;
 pub use error::BackupError;
 pub use fork::Fork;
 pub use objects::Location;
-pub use origin::{Frames, LogPlace, Moment, Origin};
+pub use origin::{Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore_from};
 pub use run::{BackedUp, BackupOptions, back_up_to};

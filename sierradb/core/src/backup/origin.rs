@@ -1,6 +1,7 @@
 //! The interface through which a backup reads the database that it copies.
 
 use bytes::Bytes;
+use sierradb_io::Io;
 use uuid::Uuid;
 
 use super::error::BackupError;
@@ -17,6 +18,84 @@ pub trait Origin {
         &mut self,
         place: LogPlace,
     ) -> impl Future<Output = Result<Frames, BackupError>> + Send;
+
+    /// Like [`Self::moment`], but also says up to which append time the snapshot is complete, if the origin knows that.
+    fn cut(&mut self, _kind: CutKind) -> impl Future<Output = Result<Cut, BackupError>> + Send {
+        let moment = self.moment();
+        async move { Ok(Cut::new(moment.await?, None)) }
+    }
+
+    /// Tells the origin that a backup durably holds everything up to `moment`.
+    fn record_backup(&mut self, _moment: &Moment) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+}
+
+/// How the events of a [`Cut`] are counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CutKind {
+    /// The counts are a consistent snapshot, as those of [`Origin::moment`] are.
+    Snapshot,
+    /// Appends are never paused, so the counts are only upper bounds. The cut must have a closed time, and only the
+    /// events up to that time are consistent.
+    NoPause,
+}
+
+/// The event counts of a database, with the append time up to which they are complete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cut {
+    /// The counts.
+    pub moment: Moment,
+    /// `None` if the origin could not close a time.
+    pub closed: Option<Closed>,
+}
+
+/// Says up to when the counts of a [`Cut`] include every transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Closed {
+    /// No further transaction can get an append time at or before this one, whatever the clocks do. It is at least the
+    /// append time of every event that was acknowledged before the cut was requested.
+    pub time_ns: u64,
+    /// By the origin's wall clock, a time at which no event after `time_ns` was stored or in flight. It is in
+    /// milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+}
+
+impl Cut {
+    /// Combines counts with a time that was closed before they were taken.
+    pub fn new(moment: Moment, closed: Option<Closed>) -> Self {
+        Self { moment, closed }
+    }
+
+    /// Takes a cut of an origin. `close` closes the newest append time after waiting for the appends in flight, and
+    /// `count` counts the events.
+    ///
+    /// # Errors
+    /// Fails if `count` does. A failure of `close` is an error only with [`CutKind::NoPause`].
+    #[doc(hidden)]
+    pub async fn take<C: Future<Output = Result<u64, BackupError>>>(
+        io: &Io,
+        kind: CutKind,
+        close: impl Fn() -> C,
+        count: impl Future<Output = Result<Moment, BackupError>>,
+    ) -> Result<Self, BackupError> {
+        let wall_ms = io.clock().wall().0;
+        let mut closed = match close().await {
+            Ok(time_ns) => Some(Closed { time_ns, wall_ms }),
+            Err(error) if kind == CutKind::NoPause => return Err(error),
+            Err(_) => None,
+        };
+        let moment = count.await?;
+        // An idle database is complete up to the time of the snapshot, which is the time that users see.
+        if let Some(closed) = closed.as_mut().filter(|_| kind == CutKind::Snapshot)
+            && close().await.is_ok_and(|time_ns| time_ns == closed.time_ns)
+        {
+            closed.wall_ms = moment.time_ms;
+        }
+        Ok(Self { moment, closed })
+    }
 }
 
 /// A snapshot of a database, given as one position in the log of every bucket.

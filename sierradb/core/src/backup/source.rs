@@ -7,7 +7,7 @@ use sierradb_io::{File, mutant};
 use sierradb_protocol::PartitionId;
 
 use super::error::BackupError;
-use super::origin::{Frames, LogPlace, Moment, Origin};
+use super::origin::{Cut, CutKind, Frames, LogPlace, Moment, Origin};
 use crate::base::error::ReadError;
 use crate::base::knobs::BACKUP_READ_BYTES;
 use crate::bucket::state::Bucket;
@@ -40,6 +40,15 @@ impl Origin for Database {
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
         self.frames_at(place).await
+    }
+
+    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
+        let database = self.clone();
+        let close = || async {
+            database.horizon().await?; // waits for the appends in flight, so that the next horizon includes them
+            Ok(database.horizon().await?.time_ns)
+        };
+        Cut::take(&database.store.io, kind, close, self.moment()).await
     }
 }
 
