@@ -114,7 +114,8 @@ impl Backups {
             && self.peers.node_views().get(&node).is_some_and(|it| it.is_up && !it.is_outdated)
     }
 
-    async fn event_counts(&self) -> Result<Vec<u64>, ReadError> {
+    /// Counts the committed events of each bucket once. Every count is linearizable, but together they are no snapshot.
+    pub(crate) async fn event_counts(&self) -> Result<Vec<u64>, ReadError> {
         let count = async |bucket_id| {
             let error = match self.local_event_count(bucket_id).await {
                 Ok(count) => return Ok(count),

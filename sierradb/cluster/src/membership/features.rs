@@ -79,23 +79,42 @@ impl FeatureFlags {
         Err(EnableError::Unavailable)
     }
 
+    /// Returns true if all nodes are known to have enabled `feature`. The local flag alone does not prove that, because an
+    /// attempt to enable it may have failed halfway.
+    pub(crate) async fn is_enabled(&self, mode: ReadMode, feature: Feature) -> bool {
+        let is_agreed = lock(&self.agreed_features).contains(feature);
+        is_agreed
+            || (self.cx.database.features().contains(feature)
+                && self.missing_record(mode, feature).await == Ok(None))
+    }
+
+    /// Returns the expected version with which to append the log record that enables `feature`, or `None` if the log
+    /// already has that record.
+    async fn missing_record(
+        &self,
+        mode: ReadMode,
+        feature: Feature,
+    ) -> Result<Option<ExpectedVersion>, EnableError> {
+        let hidden = self.cx.database.hidden_partition(0).ok_or(EnableError::TooManyPartitions)?;
+        // Read the log records of enabled features only if `Feature::Notes` is enabled. They are in a hidden partition,
+        // which the nodes that hold bucket 0 may not support otherwise.
+        if !self.cx.database.features().contains(Feature::Notes) {
+            return Ok(Some(ExpectedVersion::Empty));
+        }
+        let (stream, all) = (NoteStream::Features.id(), ReadRange::from(0, usize::MAX));
+        let notes = self.reads.read_stream(mode, hidden, &stream, all).await;
+        let notes = notes.map_err(|_| EnableError::Unavailable)?.events;
+        if note::enabled_by(&notes).is_ok_and(|enabled| enabled.contains(feature)) {
+            return Ok(None);
+        }
+        let last = notes.last().map(|it| ExpectedVersion::Exact(it.stream_version));
+        Ok(Some(last.unwrap_or(ExpectedVersion::Empty)))
+    }
+
     /// Makes one attempt to enable `feature` on all nodes and to record that in the log. Returns false if a concurrent
     /// attempt appended its log record first.
     async fn try_enable(&self, mode: ReadMode, feature: Feature) -> Result<bool, EnableError> {
-        let hidden = self.cx.database.hidden_partition(0).ok_or(EnableError::TooManyPartitions)?;
-        let mut expected = ExpectedVersion::Empty;
-        // Read the log records of enabled features only if `Feature::Notes` is enabled. They are in a hidden partition,
-        // which the nodes that hold bucket 0 may not support otherwise.
-        if self.cx.database.features().contains(Feature::Notes) {
-            let (stream, all) = (NoteStream::Features.id(), ReadRange::from(0, usize::MAX));
-            let notes = self.reads.read_stream(mode, hidden, &stream, all).await;
-            let notes = notes.map_err(|_| EnableError::Unavailable)?.events;
-            if note::enabled_by(&notes).is_ok_and(|enabled| enabled.contains(feature)) {
-                return Ok(true);
-            }
-            expected =
-                notes.last().map_or(expected, |it| ExpectedVersion::Exact(it.stream_version));
-        }
+        let Some(expected) = self.missing_record(mode, feature).await? else { return Ok(true) };
         // A key rule needs no request to the other nodes, because each member enables it at startup.
         if !feature.is_key_rule() {
             self.enable_everywhere(feature).await?;

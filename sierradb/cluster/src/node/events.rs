@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Moment, Origin};
 use sierradb::{
-    AppendError, AppendResult, Arrival, EventBatch, EventPlace, EventRecord, EventVisitor, Horizon,
-    Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,
+    AppendError, AppendResult, Arrival, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
+    Horizon, Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,
     TimedEvent, Transaction, Visited,
 };
 use sierradb_io::mutant;
@@ -291,5 +291,27 @@ impl Origin for Node {
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
         self.parts.backups.read_frames(place).await
+    }
+
+    /// If [`CutKind::NoPause`] cannot enable ordered reads, the error is a [`BackupError::Origin`] that holds an
+    /// [`EnableError`](crate::EnableError).
+    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
+        let (node, parts) = (&*self, &self.parts);
+        if kind == CutKind::NoPause {
+            let enabled = node.enable_feature(Feature::Order).await;
+            enabled.map_err(|error| BackupError::Origin(error.into()))?;
+        } else if !parts.features.is_enabled(node.read_mode(), Feature::Order).await {
+            // A plain backup must not enable a feature, which would prevent a downgrade.
+            return Ok(Cut::new(self.moment().await?, None));
+        }
+        let close = || async { Ok(node.ordered_horizon().await?.time_ns) };
+        let count = async {
+            let events = match kind {
+                CutKind::NoPause => parts.backups.event_counts().await?,
+                _ => parts.backups.snapshot_counts().await?,
+            };
+            Ok(Moment { database: node.database_id(), ..parts.cx.database.moment_of(events) })
+        };
+        Cut::take(&parts.cx.io, kind, close, count).await
     }
 }

@@ -1,8 +1,10 @@
 //! `EBACKUP`: the requests that `sierradb backup` sends.
 
+use uuid::Uuid;
+
 use crate::args::{Args, parse_number};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
@@ -11,15 +13,37 @@ const ADMIN: Spec = Spec { flags: &[Flag::Admin, Flag::Repeatable], since: "0.5.
 pub(super) const SPEC: Spec = Spec {
     name: "EBACKUP",
     arity: -2,
-    summary: "Provides the data that `sierradb backup` copies.",
+    summary: "Provides the data that `sierradb backup` copies, and tracks the last backup.",
     examples: &["EBACKUP HELP"],
     subcommands: &[
+        Spec {
+            name: "DONE",
+            arity: -4,
+            since: "0.8.0",
+            summary: "Reports that a backup durably holds all events up to a time.",
+            arguments: &[
+                Argument::new("database_id", Kind::String),
+                Argument::new("time_ms", Kind::UnixTime),
+                Argument::token("FOLLOW", "follow").optional(),
+            ],
+            parse_any: Some(EBackupDone::parse),
+            ..ADMIN
+        },
+        Spec {
+            name: "FORGET",
+            arity: 2,
+            since: "0.8.0",
+            summary: "Clears the times of the last backups, so that no further backup is expected.",
+            parse_any: Some(|_| Ok(AnyCommand::EBackupForget(EBackupForget::default()))),
+            ..ADMIN
+        },
         Spec { since: ADMIN.since, parse: |_| Ok(Command::EBackup(EBackup::Help)), ..HELP },
         Spec {
             name: "MOMENT",
-            arity: 2,
+            arity: -2,
             summary: "Takes a consistent snapshot of the number of events in each bucket.",
-            parse: |_| Ok(Command::EBackup(EBackup::Moment)),
+            arguments: &[Argument::token("NOPAUSE", "nopause").optional()],
+            parse_any: Some(EBackup::parse_moment),
             ..ADMIN
         },
         Spec {
@@ -40,7 +64,7 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// The subcommands of `EBACKUP`.
+/// The subcommands of `EBACKUP` that [`Command`] can express.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EBackup {
     /// Lists the subcommands.
@@ -60,7 +84,37 @@ pub enum EBackup {
     },
 }
 
+/// `EBACKUP MOMENT NOPAUSE`: closes an append time and then counts the events of each bucket, without pausing appends.
+/// Only the events up to the closed time are a consistent snapshot.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EBackupCut {}
+
+/// `EBACKUP DONE <database_id> <time_ms> [FOLLOW]`: reports that a backup durably holds all events up to a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EBackupDone {
+    /// The id of the database that was backed up. The server refuses any id but its own.
+    pub database: Uuid,
+    /// The `time` of a reply to `EBACKUP MOMENT`, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Whether the backup is continuous, so that its next report is due within a minute.
+    pub is_following: bool,
+}
+
+/// `EBACKUP FORGET`: clears the times of the last backups until the next [`EBackupDone`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EBackupForget {}
+
 impl EBackup {
+    fn parse_moment(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        Ok(match parse_last_keyword(args, "NOPAUSE")? {
+            true => AnyCommand::EBackupCut(EBackupCut::default()),
+            false => AnyCommand::Base(Command::EBackup(Self::Moment)),
+        })
+    }
+
     fn parse_read(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let mut number = || parse_number(&args.word()?).ok_or(ParseError::NotInteger);
         let bucket = u16::try_from(number()?).map_err(|_range| ParseError::NotInteger)?;
@@ -78,4 +132,48 @@ impl EBackup {
             }
         }
     }
+}
+
+impl EBackupCut {
+    #[expect(clippy::unused_self, reason = "the command table calls this method on every request")]
+    pub(crate) fn encode(self, words: &mut Words) {
+        words.keyword("MOMENT");
+        words.keyword("NOPAUSE");
+    }
+}
+
+impl EBackupDone {
+    /// Creates the report of a backup that is not continuous.
+    pub fn new(database: Uuid, time_ms: u64) -> Self {
+        Self { database, time_ms, is_following: false }
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+        let database = args.uuid("DONE", "database id")?;
+        let time_ms = parse_number(&args.word()?).ok_or(ParseError::NotInteger)?;
+        let is_following = parse_last_keyword(args, "FOLLOW")?;
+        Ok(AnyCommand::EBackupDone(Self { database, time_ms, is_following }))
+    }
+
+    pub(crate) fn encode(self, words: &mut Words) {
+        words.option("DONE", Some(self.database));
+        words.text(self.time_ms);
+        words.flag("FOLLOW", self.is_following);
+    }
+}
+
+impl EBackupForget {
+    #[expect(clippy::unused_self, reason = "the command table calls this method on every request")]
+    pub(crate) fn encode(self, words: &mut Words) {
+        words.keyword("FORGET");
+    }
+}
+
+/// Returns whether `keyword` follows, and refuses all other arguments.
+fn parse_last_keyword(args: &mut Args<'_>, keyword: &str) -> Result<bool, ParseError> {
+    let is_present = args.peek().is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes()));
+    if is_present {
+        args.next_word();
+    }
+    args.finish().map(|()| is_present)
 }

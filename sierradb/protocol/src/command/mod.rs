@@ -86,7 +86,7 @@ pub use config::ConfigQuery;
 pub use eack::EAck;
 pub use eall::{AllStart, EAll, EAllFiltered, EAllOrdered};
 pub use eappend::EAppend;
-pub use ebackup::EBackup;
+pub use ebackup::{EBackup, EBackupCut, EBackupDone, EBackupForget};
 pub use ecluster::ECluster;
 pub use eerase::{EErase, EraseTarget};
 pub use eerasure::{EErasure, ErasureCursor};

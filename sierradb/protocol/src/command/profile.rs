@@ -116,7 +116,7 @@ impl<'a> Profile<'a> {
                 Self::read(Needs::Nothing, None)
             }
             AnyCommand::EScanFields(it) => Self::stream(&it.scan.stream_id, it.scan.partition_key),
-            AnyCommand::EAllOrdered(_) => Self::read(READ_ALL, None),
+            AnyCommand::EAllOrdered(_) | AnyCommand::EBackupCut(_) => Self::read(READ_ALL, None),
             AnyCommand::EAllFiltered(it) => Self::read(Needs::Filter(&it.filter), it.block_ms),
             AnyCommand::EReadFiltered(it) => {
                 Self { may_block: true, ..Self::read(Needs::Filter(&it.filter), it.block_ms) }
@@ -140,8 +140,10 @@ impl<'a> Profile<'a> {
                 ..EXCLUSIVE
             },
             AnyCommand::AclGenPass(_) => INDEPENDENT,
-            AnyCommand::AclDryRun(_) => EXCLUSIVE,
-            AnyCommand::AclShare(_) => Self { is_audited: true, ..EXCLUSIVE },
+            AnyCommand::AclDryRun(_) | AnyCommand::EBackupDone(_) => EXCLUSIVE,
+            AnyCommand::AclShare(_) | AnyCommand::EBackupForget(_) => {
+                Self { is_audited: true, ..EXCLUSIVE }
+            }
             AnyCommand::CheckedHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
             AnyCommand::LayoutHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
         }

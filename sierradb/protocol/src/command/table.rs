@@ -22,7 +22,7 @@ use crate::command::config::{self, ConfigQuery};
 use crate::command::eack::{self, EAck};
 use crate::command::eall::{self, EAll, EAllFiltered, EAllOrdered};
 use crate::command::eappend::{self, EAppend};
-use crate::command::ebackup::{self, EBackup};
+use crate::command::ebackup::{self, EBackup, EBackupCut, EBackupDone, EBackupForget};
 use crate::command::ecluster::{self, ECluster};
 use crate::command::eerase::{self, EErase};
 use crate::command::eerasure::{self, EErasure};
@@ -164,7 +164,14 @@ commands! {
     /// Append one event.
     EAppend(EAppend) = eappend::SPEC;
     /// Read the data for a backup.
-    EBackup(EBackup) = ebackup::SPEC;
+    EBackup(EBackup) = ebackup::SPEC, added {
+        /// Count the events for a backup without pausing appends.
+        EBackupCut(EBackupCut),
+        /// Report how far a backup has got.
+        EBackupDone(EBackupDone),
+        /// Stop expecting backups.
+        EBackupForget(EBackupForget),
+    };
     /// Return the given message.
     Echo(Bytes) = redis::ECHO;
     /// Inspect and manage the cluster.

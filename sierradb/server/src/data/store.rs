@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Moment, Origin};
 use sierradb::note::NoteStream;
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
@@ -534,6 +534,13 @@ impl Origin for Store {
         match &mut self.node {
             Some(node) => node.frames(place).await,
             None => self.database.frames(place).await,
+        }
+    }
+
+    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
+        match &mut self.node {
+            Some(node) => node.cut(kind).await,
+            None => self.database.cut(kind).await,
         }
     }
 }

@@ -110,7 +110,8 @@ pub(super) fn grants(category: &str, name: &str) -> bool {
 
 /// Whether `name` was added to its command after 0.6.0.
 pub(super) fn is_new_subcommand(name: &str) -> bool {
-    is_listed("egroup|fail egroup|resume egroup|seek egroup|skip egroup|update", name)
+    is_listed("ebackup|done ebackup|forget", name)
+        || is_listed("egroup|fail egroup|resume egroup|seek egroup|skip egroup|update", name)
 }
 
 fn is_listed(list: &str, name: &str) -> bool {

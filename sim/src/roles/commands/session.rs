@@ -153,6 +153,9 @@ impl Client<'_> {
             }
             AnyCommand::AclDryRun(_)
             | AnyCommand::AclGenPass(_)
+            | AnyCommand::EBackupCut(_)
+            | AnyCommand::EBackupDone(_)
+            | AnyCommand::EBackupForget(_)
             | AnyCommand::EGetPositioned(_) => self.check_unmodelled(pending, reply)?,
             _ => ensure(false, "unexpected", || "this command has no check".to_owned())?,
         }

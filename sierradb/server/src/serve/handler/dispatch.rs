@@ -1,5 +1,6 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
+use sierradb::backup::CutKind;
 use sierradb_io::mutant;
 use sierradb_protocol::command::{
     AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Profile, ReadSources, Scope,
@@ -128,6 +129,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
             removal::run(caller, command)
         }
         AnyCommand::EErasure(_) => removal::run(caller, command),
+        AnyCommand::EBackupCut(_) => ebackup::cut(caller, CutKind::NoPause),
+        AnyCommand::EBackupDone(report) => ebackup::done(caller, report),
+        AnyCommand::EBackupForget(_) => Work::Done(Reply::OK),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::AclShare(_) => acl::run_share(caller),

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::Feature;
+use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Origin};
+use sierradb_cluster::EnableError;
 use sierradb_net::Dialect;
-use sierradb_protocol::command::EBackup;
+use sierradb_protocol::command::{EBackup, EBackupDone};
 use sierradb_protocol::{Refusal, Sink, Value};
 
 use crate::base::compute::offload;
@@ -19,16 +21,10 @@ use crate::serve::session::{Reply, Work};
 use crate::services::users;
 
 pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
-    let mut store = caller.shared.database.clone();
+    let store = caller.shared.database.clone();
     let future: sierradb_io::Fut<'static, Reply> = match command {
         EBackup::Help => return Work::Done(Reply::Help("EBACKUP")),
-        EBackup::Moment => {
-            let shared = Arc::clone(caller.shared);
-            Box::pin(async move {
-                users::sync_task::flush_to_log(&shared.user_service).await;
-                store.moment().await.map_or_else(error_reply, |it| snapshot_reply(&it))
-            })
-        }
+        EBackup::Moment => return cut(caller, CutKind::Snapshot),
         EBackup::Read { bucket, .. } if bucket >= store.bucket_count() => {
             let rule =
                 format!("bucket {bucket} does not exist: bucket.count is {}", store.bucket_count());
@@ -43,6 +39,24 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
         }
     };
     Work::Read { future, partition: None }
+}
+
+/// Runs `EBACKUP MOMENT`, with or without `NOPAUSE`.
+pub(crate) fn cut(caller: &Caller<'_>, kind: CutKind) -> Work {
+    let shared = Arc::clone(caller.shared);
+    let future = Box::pin(async move {
+        users::sync_task::flush_to_log(&shared.user_service).await;
+        shared.database.clone().cut(kind).await.map_or_else(error_reply, |it| cut_reply(&it))
+    });
+    Work::Read { future, partition: None }
+}
+
+pub(crate) fn done(caller: &Caller<'_>, report: EBackupDone) -> Work {
+    let found = caller.shared.database.database_id();
+    if report.database != found {
+        return Work::Done(Refusal::WrongDatabaseId { expected: report.database, found }.into());
+    }
+    Work::Done(Reply::OK)
 }
 
 struct BackupRead {
@@ -65,7 +79,7 @@ impl BudgetedRead for BackupRead {
     }
 }
 
-fn snapshot_reply(moment: &Moment) -> Reply {
+fn cut_reply(Cut { moment, closed, .. }: &Cut) -> Reply {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let entries = [
         ("database", Value::Bulk(moment.database.to_string().into())),
@@ -75,15 +89,22 @@ fn snapshot_reply(moment: &Moment) -> Reply {
         ("time", number(moment.time_ms)),
         ("events", Value::Array(moment.events.iter().copied().map(number).collect())),
     ];
+    let closed = closed
+        .iter()
+        .flat_map(|it| [("closed_ns", number(it.time_ns)), ("closed_wall", number(it.wall_ms))]);
     let entry =
         |(key, value): (&'static str, _)| (Value::Bulk(Bytes::from_static(key.as_bytes())), value);
-    Reply::Value(Value::Map(entries.into_iter().map(entry).collect()))
+    Reply::Value(Value::Map(entries.into_iter().chain(closed).map(entry).collect()))
 }
 
 fn error_reply(error: BackupError) -> Reply {
     match error {
         BackupError::Read(error) => errors::read_refusal(error),
         BackupError::NoMoment => Refusal::NoMoment,
+        BackupError::Origin(error) => match error.downcast_ref::<EnableError>() {
+            Some(error) => errors::enable_refusal(Feature::Order, *error),
+            None => Refusal::Read { cause: error.to_string() },
+        },
         other => Refusal::Read { cause: other.to_string() },
     }
     .into()
