@@ -11,6 +11,8 @@
 //! | `lengths.<n>` | optional; the length of each full segment of the bucket from the first on, or 0 if it is unknown |
 //! | `compression` | optional; the number of events in bucket 0 before the note that enables compression |
 //! | `reread` | optional; the bucket and the segment that were re-read last |
+//! | `reread_since` | optional; when the current round of re-reading began, in ms since 1970 |
+//! | `closed` | optional; up to when the newest snapshot is [complete](Closed): the append time in ns, and the wall time in ms |
 //! | `removals` | optional; the features that erasures and trims need. Without this key, any log may have unapplied tombstones |
 //! | `unapplied.<n>` | optional; the segment and the log index from which the bucket may have unapplied tombstones |
 //!
@@ -25,7 +27,7 @@ use sierradb_io::{DiskError, Io};
 use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::MISSING;
-use super::origin::{LogPlace, Moment};
+use super::origin::{Closed, LogPlace, Moment};
 use super::report::Corruption;
 use crate::base::features::Features;
 use crate::base::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
@@ -56,6 +58,9 @@ pub(super) struct Catalog {
     /// The bucket and the segment that a backup run last re-read to check for corruption, or `(0, 0)` if none was
     /// re-read yet.
     pub(super) last_reread: (u16, u64),
+    pub(super) reread_since_ms: Option<u64>,
+    /// Up to when the newest snapshot is complete, if its source could say.
+    pub(super) closed: Option<Closed>,
     /// The corruption in the file `backup`, if this catalog was read from the spare copy.
     pub(super) fault: Option<Corruption>,
     pub(super) needs: Requirements,
@@ -86,6 +91,8 @@ impl Catalog {
             resume_points: BTreeMap::new(),
             lengths: BTreeMap::new(),
             last_reread: (0, 0),
+            reread_since_ms: None,
+            closed: None,
             fault: None,
             needs: Requirements::default(),
             compression_note: None,
@@ -97,6 +104,15 @@ impl Catalog {
     pub(super) fn log_ends(&self) -> Vec<CopyEnd> {
         let end = |log: &CopyEnd| self.resume_point(log.position().bucket_id).unwrap_or(*log);
         self.logs.iter().map(end).collect()
+    }
+
+    /// Replaces the incomplete header of a log's last segment with the one from its file.
+    pub(super) fn set_last_header(&mut self, header: SegmentHeader) {
+        let bucket_id = header.group - 1;
+        let listed = self.logs.get_mut(usize::from(bucket_id));
+        if let Some(log) = self.resume_points.get_mut(&bucket_id).or(listed) {
+            log.segment = ActiveSegment::resume(header, log.segment.end());
+        }
     }
 
     pub(super) fn resume_point(&self, bucket_id: u16) -> Option<CopyEnd> {
@@ -131,6 +147,10 @@ impl Catalog {
             Some(known) => known.get(&bucket_id).copied(),
             None => Some(WHOLE_LOG),
         }
+    }
+
+    pub(super) fn has_unapplied(&self) -> bool {
+        self.unapplied.as_ref().is_none_or(|known| !known.is_empty())
     }
 
     /// Records that a tombstone was copied into the backup but not applied yet. Only the first such tombstone of each
@@ -217,10 +237,15 @@ impl Catalog {
         }
     }
 
-    /// Removes the snapshots from before `time_ms`, except the newest one. Returns their number.
-    pub(super) fn remove_before(&mut self, time_ms: u64) -> usize {
-        let old = self.moments.partition_point(|(taken_ms, _)| *taken_ms < time_ms);
-        self.moments.drain(..old.min(self.moments.len().saturating_sub(1))).count()
+    /// Returns how many snapshots are not needed to restore the moments from `time_ms` on. The newest one at or before
+    /// that time is needed.
+    pub(super) fn count_expired(&self, time_ms: u64) -> usize {
+        self.moments.partition_point(|(taken_ms, _)| *taken_ms <= time_ms).saturating_sub(1)
+    }
+
+    /// Removes the [expired](Self::count_expired) snapshots, and returns their number.
+    pub(super) fn remove_expired(&mut self, time_ms: u64) -> usize {
+        self.moments.drain(..self.count_expired(time_ms)).count()
     }
 
     /// Replaces the catalog file `backup`. Durable on return.
@@ -323,6 +348,12 @@ impl Catalog {
         if let (bucket_id, number @ 1..) = self.last_reread {
             text += &format!("reread = {bucket_id} {number}\n");
         }
+        if let Some(time_ms) = self.reread_since_ms {
+            text += &format!("reread_since = {time_ms}\n");
+        }
+        if let Some(Closed { time_ns, wall_ms }) = self.closed {
+            text += &format!("closed = {time_ns} {wall_ms}\n");
+        }
         if let Some(events) = self.compression_note {
             text += &format!("compression = {events}\n");
         }
@@ -349,6 +380,10 @@ impl Catalog {
         let mut catalog = Self::new(&beginning);
         catalog.needs.is_format_2 = fields.get("format") == Some(&FORMAT_WITH_NOTES);
         catalog.compression_note = parse_field(fields, "compression");
+        catalog.reread_since_ms = parse_field(fields, "reread_since");
+        if let Some(&[time_ns, wall_ms]) = parse_numbers(fields, "closed").as_deref() {
+            catalog.closed = Some(Closed { time_ns, wall_ms });
+        }
         match fields.get("removals") {
             Some(names) => {
                 catalog.needs.removals = Features::named(names.split_whitespace()).ok()?
@@ -438,7 +473,9 @@ mod tests {
     #[test]
     fn a_format_1_catalog_round_trips_unchanged() {
         assert_eq!(read(TEXT).unwrap().to_text(), TEXT);
-        let erasing = format!("{TEXT}removals = notes redaction\nunapplied.0 = 3 8\n");
+        let erasing = format!(
+            "{TEXT}reread_since = 7\nclosed = 1999000000 1998\nremovals = notes redaction\nunapplied.0 = 3 8\n"
+        );
         assert_eq!(read(&erasing).unwrap().to_text(), erasing);
         let (released, _) = TEXT.split_once("resume").unwrap();
         assert_eq!(read(released).unwrap().to_text(), released);

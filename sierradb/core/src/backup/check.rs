@@ -13,6 +13,7 @@ use super::files::{LogFiles, MISSING};
 use super::mirror::Mirror;
 use super::objects::{Location, ObjectMirror, resolve_error};
 use super::origin::Moment;
+use super::point::{LogTimes, RestoreRange, restore_range};
 use super::report::{Corruption, OnProgress, OnReport, Progress, Report};
 use super::target::TargetDisk;
 use super::trims::TrimReplay;
@@ -36,6 +37,8 @@ pub struct Inspection {
     pub corrupt: Vec<Corruption>,
     /// The error, if any, that prevented marking corrupt segments for repair by the next backup.
     pub mark_error: Option<DiskError>,
+    /// The moments that [`RestoreOptions::at`](super::RestoreOptions::at) can restore exactly, if there are any.
+    pub range: Option<RestoreRange>,
 }
 
 /// Verifies the whole backup in `dir`, and returns its snapshots, oldest first.
@@ -114,14 +117,19 @@ async fn verify_mirror(
     let moments: Vec<_> = mirror.catalog.snapshots().collect();
     let has_trims = mirror.catalog.needs.removals.contains(Feature::Trim);
     let (mut good_events, mut trimmed_later) = (Vec::new(), vec![0; moments.len()]);
-    for (bucket, log) in logs.iter().enumerate() {
+    let mut times = vec![LogTimes::default(); logs.len()];
+    for ((bucket, log), times) in logs.iter().enumerate().zip(&mut times) {
         let ends: Vec<u64> =
             moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
         // `next` indexes the first snapshot whose end in this log has not been reached yet. Empty snapshots cannot lack
         // events, so they are skipped.
         let (mut trims, mut next) = (TrimReplay::default(), ends.partition_point(|end| *end == 0));
         let on_read = &mut |bytes: &Bytes, events| {
-            for frame in has_trims.then(|| frame::decode_all(bytes)).into_iter().flatten() {
+            for frame in frame::decode_all(bytes) {
+                times.add(log, &frame, &trims);
+                if !has_trims {
+                    continue;
+                }
                 trims.add(log, &frame);
                 while ends.get(next).is_some_and(|end| *end <= trims.events) {
                     if let Some(count) = trimmed_later.get_mut(next) {
@@ -134,8 +142,11 @@ async fn verify_mirror(
             progress.events += events;
             on_read(progress, total_bytes.max(progress.bytes)); // the total omits incomplete segments
         };
-        good_events.push(verify_log(log, &mut inspection, on_read).await?);
+        let good = verify_log(log, &mut inspection, on_read).await?;
+        times.is_cut_off |= good < log.end.events;
+        good_events.push(good);
     }
+    inspection.range = restore_range(&mirror, &times);
     let is_good = |it: &Moment| it.events.iter().zip(&good_events).all(|(has, good)| has <= good);
     (inspection.good, inspection.bad) = moments.into_iter().partition(is_good);
     trimmed_later.truncate(inspection.good.len());

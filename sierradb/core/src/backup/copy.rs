@@ -10,8 +10,10 @@ use sierradb_io::{DiskError, File, Io, Mono, OpenOptions, mutant};
 
 use super::catalog::UnappliedStart;
 use super::error::BackupError;
+use super::files::ExpectedEnd;
 use super::objects::PieceWriter;
 use super::origin::{Frames, LogPlace, Moment, Origin};
+use super::ranges::SequenceRanges;
 use super::report::Progress;
 use super::rewrite::compact_segment;
 use super::source::frame_size;
@@ -19,8 +21,8 @@ use crate::base::features::{Feature, Features};
 use crate::base::knobs::BACKUP_SYNC_BYTES;
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::offline::open_expanded;
-use crate::index::removed::RemovalState;
 use crate::index::removed::frames::{enables_feature, has_notes, needed_features, tombstones};
+use crate::index::removed::{EventSet, RemovalState};
 use crate::segment::compacted::RemovedContent;
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame};
@@ -88,7 +90,7 @@ impl Requirements {
 
 pub(super) struct ThrottledOrigin<'a, O> {
     io: &'a Io,
-    origin: &'a mut O,
+    pub(super) inner: &'a mut O,
     pace: Pace,
     /// The earliest time for the next request.
     due: Mono,
@@ -96,13 +98,13 @@ pub(super) struct ThrottledOrigin<'a, O> {
 
 impl<'a, O: Origin> ThrottledOrigin<'a, O> {
     pub(super) fn new(io: &'a Io, origin: &'a mut O, pace: Pace) -> Self {
-        Self { io, origin, pace, due: io.clock().now() }
+        Self { io, inner: origin, pace, due: io.clock().now() }
     }
 
     pub(super) async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
         self.io.clock().sleep_until(self.due).await;
         let began = self.io.clock().now();
-        let frames = self.origin.frames(place).await?;
+        let frames = self.inner.frames(place).await?;
         let nanos = to_u64(frames.bytes.len()).saturating_mul(1_000_000_000);
         let nanos = nanos.checked_div(self.pace.bytes_per_second).unwrap_or(0);
         self.due = began + Duration::from_nanos(nanos);
@@ -122,6 +124,12 @@ pub(super) struct LogWriter<'a> {
     pub(super) needs: Requirements,
     /// The first tombstone in the copied frames.
     pub(super) first_tombstone: Option<UnappliedStart>,
+    /// The targets of all tombstones in the copied frames.
+    pub(super) erased: EventSet,
+    /// The sequences in the last segment, if they are known from its start.
+    pub(super) ranges: Option<SequenceRanges>,
+    /// The sequences and the end of the segment that was completed last, if they are known.
+    pub(super) full_ranges: Option<(SequenceRanges, ExpectedEnd)>,
     /// Tells compaction which events are permanently trimmed. Used by restores, and empty when writing a backup.
     pub(super) removed: RemovalState,
     /// Whether all full segments are compressed, even those without removed events.
@@ -149,6 +157,9 @@ impl<'a> LogWriter<'a> {
             log,
             needs: Requirements::default(),
             first_tombstone: None,
+            erased: EventSet::default(),
+            ranges: None,
+            full_ranges: None,
             removed: RemovalState::default(),
             compresses: false,
             compression_note: None,
@@ -193,11 +204,14 @@ impl<'a> LogWriter<'a> {
             if segment != place.next_segment_start().segment || !self.log.has_frames() {
                 return Err(place.no_frame_error(format!("unexpected data from segment {segment}")));
             }
+            let end = ExpectedEnd::from_segment(&self.log.segment);
+            self.full_ranges = self.ranges.take().map(|ranges| (ranges, end));
             self.log.segment = ActiveSegment::new(self.log.segment.roll().next_header());
             let is_worth = std::mem::take(&mut self.waste).is_worth_compacting(place.offset);
             self.to_compact = (is_worth || self.compresses).then_some(place.segment);
         }
         if is_rolled || !self.log.has_frames() {
+            self.ranges = Some(SequenceRanges::default());
             self.begin_segment().await?;
         }
         let log = &mut self.log;
@@ -215,13 +229,15 @@ impl<'a> LogWriter<'a> {
                 .map_err(|cause| place.no_frame_error(cause))?;
             log.last_frame_offset = place.offset;
             self.needs.add(&frame, partition_count);
+            self.ranges.iter_mut().for_each(|it| it.add(&header));
             if enables_feature(&frame, partition_count, Feature::Compression) {
                 self.compression_note.get_or_insert(log.events);
             }
             self.waste.has_trimmed |= self.removed.has_final_trim(&header);
             if self.needs.removals.allow_removals() {
                 self.waste.add(&frame);
-                if tombstones(&frame, partition_count).next().is_some() {
+                for targets in tombstones(&frame, partition_count) {
+                    self.erased.add(&targets);
                     self.first_tombstone
                         .get_or_insert(UnappliedStart { segment, index: header.index });
                 }
@@ -240,6 +256,14 @@ impl<'a> LogWriter<'a> {
         match self.to_compact.take().filter(|_| matches!(self.sink, Some(SegmentSink::File(_)))) {
             Some(number) => compact_segment(self.io, &self.dir, number, &self.removed).await,
             None => Ok(()),
+        }
+    }
+
+    /// Begins the upload that [`Self::sync`] waits for.
+    pub(super) async fn begin_sync(&mut self) -> Result<(), BackupError> {
+        match &mut self.sink {
+            Some(SegmentSink::Pieces(pieces)) => pieces.flush(false).await,
+            Some(SegmentSink::File(_)) | None => Ok(()),
         }
     }
 

@@ -12,7 +12,7 @@
 use sierradb_io::{File, mutant};
 
 use super::catalog::UnappliedStart;
-use super::copy::{CopyEnd, Requirements};
+use super::copy::Requirements;
 use super::error::BackupError;
 use super::files::{ExpectedEnd, LogFiles};
 use super::origin::{LogPlace, Origin};
@@ -68,35 +68,55 @@ impl Tombstones {
 }
 
 impl<O: Origin> BackupRun<'_, O> {
-    /// Applies all unapplied tombstones. `old_snapshot` has the ends of the logs at the previous snapshot.
-    pub(super) async fn apply_erasures(
-        &mut self,
-        old_snapshot: &[CopyEnd],
-    ) -> Result<(), BackupError> {
-        for (end, old) in self.catalog.logs.clone().into_iter().zip(old_snapshot) {
-            let (log, bucket_id) = (self.log_files(end), end.position().bucket_id);
-            let Some(first) = self.catalog.first_unapplied(bucket_id) else { continue };
-            let LogPlace { segment, index, .. } = old.position();
-            let (all, earlier) = self.collect_tombstones(&log, first, index).await?;
-            self.require_features(all.needs).await?;
-            // Without directory syncs, a power loss can keep the catalog but undo the replacement of a segment. So
-            // tombstones count as unapplied until a later run finds nothing left to redact.
-            let was_undone = self.disk.has_skipped_sync() && self.redact(&log, &earlier).await?;
-            self.redact(&log, &all.targets).await?;
-            if !was_undone {
-                self.catalog.set_applied(bucket_id);
-            }
-            if self.disk.has_skipped_sync() && !all.targets.is_empty() {
-                self.catalog.add_unapplied(bucket_id, UnappliedStart { segment, index });
-            }
-            // In object storage, the end of the run writes the spare copy and deletes the old pieces of all buckets.
-            if self.objects.is_some() {
-                self.save_catalog().await?
-            } else {
-                self.save_with_spare().await?
+    /// Applies all unapplied tombstones.
+    pub(super) async fn apply_erasures(&mut self) -> Result<(), BackupError> {
+        for bucket in 0..self.catalog.logs.len() {
+            // A repair on the way can bring back the content of tombstones that were already applied.
+            if !self.apply_erasures_of(bucket).await? {
+                self.apply_erasures_of(bucket).await?;
             }
         }
         Ok(())
+    }
+
+    /// Returns false if a repair has added work meanwhile.
+    async fn apply_erasures_of(&mut self, bucket: usize) -> Result<bool, BackupError> {
+        let ends = self.catalog.logs.get(bucket).zip(self.erased_ends.get_mut(bucket));
+        let Some((&end, old)) = ends else { return Ok(true) };
+        let LogPlace { bucket_id, segment, index, .. } = std::mem::replace(old, end).position();
+        let log = self.log_files(end);
+        let Some(first) = self.catalog.first_unapplied(bucket_id) else { return Ok(true) };
+        let copied = self.following.as_mut().and_then(|it| it.tombstones.remove(&bucket_id));
+        let (all, earlier) = match copied {
+            Some((start, targets)) if start == first && !self.disk.has_skipped_sync() => {
+                (Tombstones { targets, ..Tombstones::default() }, EventSet::default())
+            }
+            Some(_) | None => self.collect_tombstones(&log, first, index).await?,
+        };
+        self.require_features(all.needs).await?;
+        // Without directory syncs, a power loss can keep the catalog but undo the replacement of a segment. So
+        // tombstones count as unapplied until a later run finds nothing left to redact.
+        let was_undone = self.disk.has_skipped_sync() && self.redact(&log, &earlier).await?;
+        self.redact(&log, &all.targets).await?;
+        let is_done = self.catalog.first_unapplied(bucket_id) == Some(first);
+        if is_done && !was_undone {
+            self.catalog.set_applied(bucket_id);
+        }
+        if self.disk.has_skipped_sync() && !all.targets.is_empty() {
+            self.catalog.add_unapplied(bucket_id, UnappliedStart { segment, index });
+        }
+        // A continuous backup may have copied further tombstones meanwhile.
+        if let Some((next, _)) =
+            self.following.as_ref().and_then(|it| it.tombstones.get(&bucket_id))
+        {
+            self.catalog.add_unapplied(bucket_id, *next);
+        }
+        // In object storage, the caller writes the spare copy and deletes the old pieces of all buckets.
+        match self.objects {
+            Some(_) => self.save_catalog().await?,
+            None => self.save_with_spare().await?,
+        }
+        Ok(is_done)
     }
 
     /// Returns the tombstones from `first` on, and the targets of those among them that precede the log index `split`.
@@ -145,7 +165,7 @@ impl<O: Origin> BackupRun<'_, O> {
             if left == 0 || (number < last && mutant!(self.io, mirror_skips_old_segments)) {
                 break;
             }
-            let known = SequenceRanges::load(log, number).await;
+            let known = self.while_following(SequenceRanges::load(log, number)).await?;
             if known.as_ref().is_some_and(|ranges| ranges.count(targets) == 0) {
                 continue;
             }
@@ -171,12 +191,12 @@ impl<O: Origin> BackupRun<'_, O> {
         number: u64,
         work: impl Fn() -> F,
     ) -> Result<T, BackupError> {
-        match work().await {
+        match self.while_following(work()).await? {
             Err(BackupError::NoFrame { .. }) => {}
             outcome => return outcome,
         }
         self.verify_segment(log.end, number).await?;
-        work().await.map_err(|error| log.attribute_error(self.dir, error))
+        self.while_following(work()).await?.map_err(|error| log.attribute_error(self.dir, error))
     }
 
     fn report_erasing(&mut self, log: &LogFiles<'_>, segments: u64, total_segments: u64) {

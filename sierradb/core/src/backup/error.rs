@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use sierradb_io::{DiskError, ObjectError};
 
 use super::origin::LogPlace;
+use super::point::{PointError, RestoreRange};
 use crate::base::error::{OpenError, ReadError};
 
 /// An error from a backup, check or restore. The backup keeps the snapshots that it had.
@@ -46,6 +47,12 @@ pub enum BackupError {
     Diverged { dir: PathBuf, bucket_id: u16 },
     #[error("the backup has no snapshot at or before the requested time")]
     TooEarly { first_ms: u64 },
+    #[error("{cause}")]
+    Point { cause: PointError, range: Option<RestoreRange> },
+    #[error("a restore to a moment cannot also take a snapshot by its time, or skip corruption")]
+    PointOptions,
+    #[error("the source cannot close an append time, which a continuous backup needs")]
+    NotClosed,
     #[error("failed to restore into {dir}: {cause}", dir = dir.display())]
     Unrestored { dir: PathBuf, cause: String },
     #[error("failed to write the compacted segment {path}: {cause}; check the disk, then retry", path = path.display())]

@@ -43,6 +43,8 @@ pub(super) struct LogFiles<'a> {
     pub(super) end: CopyEnd,
     /// The store that has the segments, unless they are files in `dir`.
     pub(super) objects: Option<Arc<ObjectMirror>>,
+    /// A run holds this lock while it appends to its logs, and while it changes a last segment.
+    pub(super) append_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The segment files and corruption marks in a bucket's directory.
@@ -99,7 +101,12 @@ impl<'a> LogFiles<'a> {
         objects: Option<Arc<ObjectMirror>>,
         end: CopyEnd,
     ) -> Self {
-        Self { io, dir: bucket_dir(mirror, end.position().bucket_id), end, objects }
+        let dir = bucket_dir(mirror, end.position().bucket_id);
+        Self { io, dir, end, objects, append_lock: Arc::default() }
+    }
+
+    pub(super) fn partition_count(&self) -> u32 {
+        self.end.segment.header().partition_count
     }
 
     pub(super) fn bucket_id(&self) -> u16 {

@@ -2,15 +2,16 @@
 //!
 //! A log only grows, so a backup is a *mirror* of all logs that grows with them. Each run asks its [`Origin`] for a
 //! snapshot (a [`Moment`]), copies the new frames up to there, checks each frame and its link to the one before, syncs, and
-//! then lists the snapshot in the catalog. The next run resumes an interrupted one.
+//! then lists the snapshot in the catalog. The next run resumes an interrupted one. [`follow`] is a run that keeps adding
+//! snapshots.
 //!
 //! Each run also checks the length of every file and re-reads a share of the old data. It fetches corrupt frames from the
 //! origin again, or fails. [`inspect`] reads everything and tells which snapshots can be restored.
 //!
 //! A mirror is a directory, or a prefix in object storage; see [`Location`].
 //!
-//! A restore copies a mirror up to one of its snapshots into an empty directory. The result is another database: it has
-//! neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
+//! A restore copies a mirror up to a snapshot or a [`RestorePoint`] into an empty directory. The result is another
+//! database: it has neither the votes nor the id of the old one, and a [`Fork`] records where it left the old history.
 //!
 //! # Invariants
 //!
@@ -41,17 +42,20 @@ mod copy;
 mod erasure;
 mod error;
 mod files;
+mod follow;
 mod fork;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod mirror;
 mod objects;
 mod origin;
+mod point;
 mod prune;
 pub(crate) mod pruning_state;
 pub(crate) mod ranges;
 mod rebuild;
 mod report;
+mod reread;
 mod restore;
 mod rewrite;
 mod run;
@@ -67,9 +71,11 @@ mod trims;
 pub use check::{Inspection, check, inspect, inspect_at};
 pub use copy::Pace;
 pub use error::BackupError;
+pub use follow::follow;
 pub use fork::Fork;
 pub use objects::Location;
 pub use origin::{Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
+pub use point::{PointError, RestorePoint, RestoreRange};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore_from};
 pub use run::{BackedUp, BackupOptions, back_up_to};

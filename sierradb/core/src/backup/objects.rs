@@ -6,7 +6,7 @@
 //! scratch file or in an unfinished multipart upload, where an erasure could miss it.
 //!
 //! `pieces` defines the names and the list, `commit` reads and writes the catalog, `reader` presents a segment as a
-//! file, and `writer` uploads.
+//! file, `spool` keeps the downloads of a restore, and `writer` uploads.
 //!
 //! # Invariants
 //! - Every write of the catalog is conditional. A run begins by raising its epoch, which stops all earlier runs.
@@ -17,6 +17,7 @@
 mod commit;
 pub(super) mod pieces;
 mod reader;
+mod spool;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -86,6 +87,13 @@ struct MirrorState {
     is_writing: bool,
     /// The keys of the pieces that this run has begun to upload.
     uploaded: BTreeSet<String>,
+    /// The keys that the catalog listed when replaced pieces were last deleted.
+    swept: BTreeSet<String>,
+    /// The frames of the small pieces that a continuous backup has uploaded, by id. Other runs have `None`.
+    small_pieces: Option<BTreeMap<u64, Bytes>>,
+    /// The bytes that this run has downloaded to merge pieces.
+    merged_bytes: u64,
+    spool: Option<spool::Spool>,
     /// The keys that this run has failed to delete, with the error unless it has not tried.
     undeleted: BTreeMap<String, Option<ObjectError>>,
     failed_deletions_time: Duration,
@@ -115,17 +123,37 @@ impl ObjectMirror {
         self.state().faults.get(&segment).cloned()
     }
 
+    /// Makes this a continuous backup, which merges its small pieces without downloading them.
+    pub(super) fn remember_small_pieces(&self) {
+        self.state().small_pieces = Some(BTreeMap::new());
+    }
+
+    /// Drops the pieces that were read last, and the corruption that was found.
+    pub(super) fn forget_reads(&self) {
+        let mut state = self.state();
+        (state.recent, state.faults) = Default::default();
+    }
+
+    /// Waits until no upload is in flight.
+    pub(super) async fn wait_for_uploads(&self) {
+        drop(self.uploading.write().await);
+    }
+
     /// Lists the marks of a bucket, and the segments whose pieces all exist with the right lengths.
     pub(super) async fn list(&self, bucket_id: u16) -> Result<SegmentListing, DiskError> {
         let (folder, mut listing) = (bucket_folder(bucket_id), SegmentListing::default());
+        // The listing can lack pieces that are uploaded meanwhile.
+        let segments: Vec<_> = {
+            let state = self.state();
+            let segments = state.pieces.segments.range((bucket_id, 0)..=(bucket_id, u64::MAX));
+            segments.map(|(segment, pieces)| (*segment, pieces.clone())).collect()
+        };
         let found = self.objects.list(&folder, usize::MAX).await;
         let found = found.map_err(|it| self.record_failure(DiskOp::List, it.into()))?;
         let found: BTreeMap<_, _> = found.into_iter().collect();
         let names = found.keys().filter_map(|key| key.strip_prefix(&folder));
         names.for_each(|name| listing.add_mark(name));
-        for (segment, pieces) in
-            self.state().pieces.segments.range((bucket_id, 0)..=(bucket_id, u64::MAX))
-        {
+        for (segment, pieces) in &segments {
             if pieces.iter().all(|it| found.get(&it.key(*segment)) == Some(&it.stored_len)) {
                 listing.lengths.insert(segment.1, pieces::segment_end(pieces));
             }
@@ -172,6 +200,13 @@ impl ObjectMirror {
             let mut state = self.state();
             state.failed_deletions_time += self.io.clock().now().since(began);
             state.undeleted.insert(key, Some(error));
+        }
+    }
+
+    /// Deletes objects that no catalog lists.
+    pub(super) async fn delete_all(&self, keys: BTreeSet<String>) {
+        for key in keys {
+            self.delete(key).await;
         }
     }
 

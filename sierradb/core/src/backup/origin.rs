@@ -1,5 +1,7 @@
 //! The interface through which a backup reads the database that it copies.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use sierradb_io::Io;
 use uuid::Uuid;
@@ -58,8 +60,8 @@ pub struct Closed {
     /// No further transaction can get an append time at or before this one, whatever the clocks do. It is at least the
     /// append time of every event that was acknowledged before the cut was requested.
     pub time_ns: u64,
-    /// By the origin's wall clock, a time at which no event after `time_ns` was stored or in flight. It is in
-    /// milliseconds since the Unix epoch.
+    /// By the origin's wall clock, a millisecond since the Unix epoch at whose end no event after `time_ns` was stored
+    /// or in flight.
     pub wall_ms: u64,
 }
 
@@ -81,7 +83,7 @@ impl Cut {
         close: impl Fn() -> C,
         count: impl Future<Output = Result<Moment, BackupError>>,
     ) -> Result<Self, BackupError> {
-        let wall_ms = io.clock().wall().0;
+        let wall_ms = io.clock().wall().0.saturating_sub(1);
         let mut closed = match close().await {
             Ok(time_ns) => Some(Closed { time_ns, wall_ms }),
             Err(error) if kind == CutKind::NoPause => return Err(error),
@@ -89,10 +91,11 @@ impl Cut {
         };
         let moment = count.await?;
         // An idle database is complete up to the time of the snapshot, which is the time that users see.
-        if let Some(closed) = closed.as_mut().filter(|_| kind == CutKind::Snapshot)
-            && close().await.is_ok_and(|time_ns| time_ns == closed.time_ns)
-        {
-            closed.wall_ms = moment.time_ms;
+        if let Some(closed) = closed.as_mut().filter(|_| kind == CutKind::Snapshot) {
+            io.sleep(Duration::from_millis(1)).await;
+            if close().await.is_ok_and(|time_ns| time_ns == closed.time_ns) {
+                closed.wall_ms = moment.time_ms;
+            }
         }
         Ok(Self { moment, closed })
     }

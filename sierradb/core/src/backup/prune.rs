@@ -1,11 +1,12 @@
 //! Prunes a backup: removes old snapshots, drops the content that only they needed, and compresses full segments.
 //!
 //! # Invariants
-//! - The newest snapshot stays.
+//! - The newest snapshot from before the kept time stays, so every moment of that time can be restored.
 //! - Content is dropped only if its trim is final in the oldest snapshot of both durable catalogs, and therefore in
 //!   every snapshot that can be restored.
 //! - Each step can be repeated, and a segment is replaced atomically.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb_io::{mutant, site};
@@ -45,12 +46,16 @@ impl<O: Origin> BackupRun<'_, O> {
         Ok(())
     }
 
-    /// Removes the snapshots that were taken more than `keep` before `now`, and frees their space.
-    pub(super) async fn prune(&mut self, now: &Moment, keep: Duration) -> Result<(), BackupError> {
+    /// Returns the earliest moment that must stay restorable.
+    pub(super) fn window_start_ms(&self, now: &Moment, keep: Duration) -> u64 {
         // Use the earlier of two clocks, so that one which has jumped forward cannot remove recent snapshots.
         let now_ms = now.time_ms.min(self.io.clock().wall().0);
-        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        let snapshots = self.catalog.remove_before(now_ms.saturating_sub(keep_ms));
+        now_ms.saturating_sub(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Removes the snapshots that no moment of the time `keep` before `now` needs, and frees their space.
+    pub(super) async fn prune(&mut self, now: &Moment, keep: Duration) -> Result<(), BackupError> {
+        let snapshots = self.catalog.remove_expired(self.window_start_ms(now, keep));
         if !mutant!(self.io, pruned_before_catalog) {
             self.save_with_spare().await?;
         }
@@ -64,11 +69,15 @@ impl<O: Origin> BackupRun<'_, O> {
         } else {
             self.catalog.snapshots().next()
         };
+        if self.is_following() {
+            self.oldest_at_start = self.catalog.snapshots().next();
+        }
         let Some(oldest) = oldest else { return Ok(()) };
         // The logs include what an interrupted run has copied, so that a repair keeps it.
         for (end, events) in self.catalog.log_ends().into_iter().zip(&oldest.events) {
             let log = self.log_files(end);
-            let mut state = PruningState::load(&log, &oldest, *events).await;
+            let mut state =
+                self.while_following(PruningState::load(&log, &oldest, *events)).await?;
             if self.catalog.needs.removals.contains(Feature::Trim) && end.last_segment() > 1 {
                 self.read_trims(&log, &mut state, *events).await?;
             }
@@ -90,12 +99,12 @@ impl<O: Origin> BackupRun<'_, O> {
             log.end.position().bytes_before(size).saturating_sub(first.bytes_before(size));
         while state.trims.events < events {
             let goal = events.min(state.trims.events + PRUNE_SAVE_EVENTS.get());
-            let on_report = &mut *self.on_report;
+            let on_report = Arc::clone(&self.on_report);
             let on_read = &mut |place: super::LogPlace| {
                 let bytes = place.bytes_before(size) - first.bytes_before(size);
                 on_report(Report::Verifying { bytes, total_bytes });
             };
-            match state.advance(log, goal, on_read).await {
+            match self.while_following(state.advance(log, goal, on_read)).await? {
                 Err(BackupError::NoFrame { place, .. }) if place.segment > repaired => {
                     repaired = place.segment;
                     self.verify_segment(log.end, repaired).await?;
@@ -110,6 +119,7 @@ impl<O: Origin> BackupRun<'_, O> {
                     saved = state.clone();
                 }
             }
+            self.erase_and_sweep().await?;
         }
         Ok(())
     }
@@ -122,7 +132,7 @@ impl<O: Origin> BackupRun<'_, O> {
     ) -> Result<(), BackupError> {
         let (expired, mut due) = (state.trims.expired_events(), Vec::new());
         let listed = self.catalog.logs.get(usize::from(log.bucket_id()));
-        for number in 1..listed.map_or(0, CopyEnd::last_segment) {
+        for number in 1..listed.map_or(0, CopyEnd::last_segment).min(log.end.last_segment()) {
             let bytes = state.max_event_bytes(number, &expired);
             let compacted_len = log.compacted_len(number).await?;
             if compacted_len.is_none_or(|len| 100 * bytes >= PRUNE_SHARE_PERCENT * len) {
@@ -142,6 +152,7 @@ impl<O: Origin> BackupRun<'_, O> {
                 self.save_catalog().await?;
                 state.store(log).await?;
             }
+            self.erase_and_sweep().await?;
         }
         Ok(())
     }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::origin::Moment;
+
 /// The progress of a copy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -77,6 +79,10 @@ pub enum Report {
         /// The total number of bytes to rewrite.
         total_bytes: u64,
     },
+    /// A continuous backup has added this snapshot, which is durable.
+    Snapshot(Moment),
+    /// A continuous backup has failed to delete obsolete objects, for this reason. It tries again later.
+    Undeleted(String),
 }
 
 /// A callback that receives progress reports and warnings.

@@ -15,6 +15,7 @@ use super::fork::Fork;
 use super::mirror::{Mirror, frames_after};
 use super::objects::{Location, resolve_error};
 use super::origin::{LogPlace, Moment};
+use super::point::{RestorePoint, find_point};
 use super::report::{OnReport, Progress, Report};
 use super::salvage;
 use super::split::{Split, SplitWriter};
@@ -35,7 +36,7 @@ use crate::index::removed::EventSet;
 use crate::repair::{HoleLoss, RemovalLoss};
 use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
-use crate::segment::frame;
+use crate::segment::frame::{self, Frame};
 use crate::store::database::Database;
 use crate::{Direction, EventRecord, ReadRange};
 
@@ -51,13 +52,15 @@ pub struct RestoreOptions {
     /// Whether to skip corrupt data instead of failing, as [`accept_hole`](crate::repair::accept_hole) does in a data
     /// directory.
     pub accept_holes: bool,
+    /// Restore this moment instead of a snapshot. It excludes both other options.
+    pub at: Option<RestorePoint>,
 }
 
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The snapshot that was restored.
+    /// The snapshot that was restored, or the time and the event counts of [`RestoreOptions::at`].
     pub moment: Moment,
     /// The corruption that was skipped, for each bucket that had any. Lost events were replaced with placeholders.
     pub holes: Vec<HoleLoss>,
@@ -77,7 +80,7 @@ pub struct Restored {
     /// The last notes with the users, newest first, which only the server can interpret. Empty if they are unreadable.
     #[doc(hidden)]
     pub user_notes: Vec<EventRecord>,
-    /// The time of the backup's newest snapshot, in ms since 1970. Erasures after that time must be repeated.
+    /// When the backup last read its source, in ms since 1970. Erasures after that time must be repeated.
     pub erasures_until_ms: u64,
     /// Whether corruption may have hidden erasures that the backup had not applied yet. If so, erasures from before
     /// `erasures_until_ms` must be repeated too.
@@ -85,6 +88,36 @@ pub struct Restored {
     /// Whether the restored database uses trimming. If so, a server that opens it resumes the grace periods of pending
     /// trims and applies the stored retention rules.
     pub has_trims: bool,
+    /// Whether the backup may lack events from before [`RestoreOptions::at`]. It does if a server's clock was behind, or
+    /// if there is no `closed_ms` and appends were in flight during the newest snapshot.
+    pub may_miss_events: bool,
+    /// The append time up to which the backup is complete whatever the clocks did, in ms since 1970, if it is known.
+    pub closed_ms: Option<u64>,
+}
+
+/// What a restore copies.
+struct Selection {
+    moment: Moment,
+    /// The trims of each log, if the search for a [`RestorePoint`] has replayed them.
+    trims: Option<Vec<TrimReplay>>,
+}
+
+/// Changes and checks the frames of one log before a restore writes them.
+#[derive(Clone, Copy)]
+pub(super) struct FrameFilter<'a> {
+    mirror_dir: &'a Path,
+    erased: &'a EventSet,
+    /// What the search for a [`RestorePoint`] has seen. No snapshot protects that content from pruning.
+    searched: Option<&'a TrimReplay>,
+}
+
+impl FrameFilter<'_> {
+    pub(super) fn apply(self, frame: Frame) -> Result<Frame, BackupError> {
+        if self.searched.is_some_and(|it| it.is_pruned_since(&frame)) {
+            return Err(BackupError::Pruned { dir: self.mirror_dir.to_owned() });
+        }
+        Ok(self.erased.redact(&frame).map_or(frame, |it| it.frame))
+    }
 }
 
 impl Restored {
@@ -94,6 +127,7 @@ impl Restored {
         key_rule: KeyRule,
         features: Features,
     ) -> Self {
+        let (newest, closed) = (mirror.catalog.snapshots().next_back(), mirror.catalog.closed);
         Self {
             moment,
             holes: Vec::new(),
@@ -103,11 +137,11 @@ impl Restored {
             key_rule,
             has_users: features.contains(Feature::Users),
             user_notes: Vec::new(),
-            erasures_until_ms: mirror
-                .catalog
-                .snapshots()
-                .next_back()
-                .map_or(0, |newest| newest.time_ms),
+            erasures_until_ms: newest
+                .map_or(0, |it| it.time_ms)
+                .max(closed.map_or(0, |it| it.wall_ms)),
+            may_miss_events: false,
+            closed_ms: closed.map(|it| it.time_ns / 1_000_000),
             may_miss_erasures: false,
             has_trims: features.contains(Feature::Trim),
         }
@@ -143,6 +177,9 @@ pub fn restore_split<'a>(
 ) -> Fut<'a, Result<Restored, BackupError>> {
     // The future is boxed, so that other crates do not compile it again.
     Box::pin(async move {
+        if options.at.is_some() && (options.until_ms.is_some() || options.accept_holes) {
+            return Err(BackupError::PointOptions);
+        }
         let (disk, io) = TargetDisk::wrap(io);
         let (from, objects) = from.open(&io);
         let mirror = Mirror::open(&io, from, objects).await?;
@@ -160,13 +197,33 @@ pub fn restore_split<'a>(
             split.check(&moment, options)?;
             sizes.bucket_count = split.bucket_count;
         }
-        let restored = match staging::is_committed(&io, dir).await? {
-            true => finish_committed(&io, dir, &mirror, moment, &sizes, on_report).await,
-            false => {
-                build_database(&io, &mirror, moment, dir, &sizes, options, split, on_report).await
+        let restored = async {
+            let is_committed = staging::is_committed(&io, dir).await?;
+            if !is_committed && options.at.is_some() {
+                staging::require_unused(&io, dir).await?; // before the search, which can take long
             }
+            let reads_twice = options.at.is_some()
+                || mirror.catalog.needs.removals.contains(Feature::Trim)
+                || mirror.catalog.has_unapplied();
+            if let Some(objects) = mirror.objects.as_ref().filter(|_| reads_twice) {
+                objects.open_spool(dir).await;
+            }
+            let (mut selection, mut may_miss_events) = (Selection { moment, trims: None }, false);
+            if let Some(point) = options.at {
+                let found = find_point(&mirror, &selection.moment, point, on_report).await?;
+                selection = Selection { moment: found.moment, trims: Some(found.trims) };
+                may_miss_events = !found.is_proven;
+            }
+            let restored = match is_committed {
+                true => finish_committed(&io, dir, &mirror, selection, &sizes, on_report).await?,
+                false => {
+                    build_database(&io, &mirror, selection, dir, &sizes, options, split, on_report)
+                        .await?
+                }
+            };
+            Ok(Restored { may_miss_events, ..restored })
         };
-        let restored = restored.map_err(|it| resolve_error(mirror.objects.as_deref(), it))?;
+        let restored = restored.await.map_err(|it| resolve_error(mirror.objects.as_deref(), it))?;
         disk.report_skipped_sync(on_report);
         Ok(restored)
     })
@@ -175,7 +232,7 @@ pub fn restore_split<'a>(
 async fn build_database(
     io: &Io,
     mirror: &Mirror<'_>,
-    moment: Moment,
+    Selection { moment, trims: searched }: Selection,
     target: &Path,
     sizes: &DatabaseOptions,
     options: RestoreOptions,
@@ -191,19 +248,20 @@ async fn build_database(
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
     let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
-    let removals = read_removals(mirror, &moment, options, on_report).await?;
+    let removals = read_removals(mirror, &moment, searched.as_deref(), options, on_report).await?;
     let (may_miss_erasures, trimmed_later) = summarize_removals(&removals);
     let logs = mirror.logs().into_iter().zip(moment.events.clone());
     let mut expected_events = 0_u64;
     let compresses = mirror.catalog.is_compressed(&moment);
     for ((source, events), (unapplied, trims)) in logs.zip(removals) {
         needs.merge(unapplied.needs);
+        let searched = searched.as_ref().and_then(|it| it.get(usize::from(source.bucket_id())));
+        let filter = FrameFilter { mirror_dir: mirror.dir, erased: &unapplied.targets, searched };
         if let Some(split) = &mut split {
             let removed = trims.as_ref().map(|it| &it.state);
             let writer =
                 SplitWriter::open(&source, dir, &moment, split, removed, compresses).await?;
-            let copied =
-                writer.copy(events, &unapplied.targets, &mut needs, &mut progress, on_report);
+            let copied = writer.copy(events, filter, &mut needs, &mut progress, on_report);
             for end in
                 Box::pin(copied).await.map_err(|error| source.attribute_error(mirror.dir, error))?
             {
@@ -218,9 +276,7 @@ async fn build_database(
         let may_compact = trims.is_some() || compresses;
         writer.compresses = compresses;
         writer.removed = trims.unwrap_or_default().state;
-        let copied =
-            copy_log(&source, &unapplied.targets, &mut writer, events, &mut progress, on_report)
-                .await;
+        let copied = copy_log(&source, filter, &mut writer, events, &mut progress, on_report).await;
         needs.merge(writer.needs);
         let end = match copied {
             Ok(()) => writer.log.segment,
@@ -244,7 +300,10 @@ async fn build_database(
         };
         store_state(io, dir, &end, &manifest).await?;
     }
-    mirror.require_unpruned(&moment).await?;
+    mirror.objects.iter().for_each(|it| it.close_spool());
+    if searched.is_none() {
+        mirror.require_unpruned(&moment).await?;
+    }
     let mut database = open_indexed(io, dir, sizes, on_report).await?;
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
     if !corrupt_buckets.is_empty() {
@@ -273,10 +332,16 @@ async fn build_database(
     let (events, fork) = (count_events(&database), fork_record(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     let user_notes = read_user_notes(&database).await.unwrap_or_default();
+    let mut hidden = (0..database.bucket_count()).filter_map(|it| database.hidden_partition(it));
+    let has_notes = hidden.any(|it| database.store.feed.watermark(it) > 0);
     database.close().await;
     // Add the backup's erasure and trim feature flags: an older snapshot can contain redacted events, yet end before
     // the log record that enabled redaction.
     let mut features = features?.union(needs.removals);
+    // The logs are cut by time, so one bucket can have notes that are older than the note in bucket 0 that allows them.
+    if has_notes {
+        features = features.union(Feature::Notes.into());
+    }
     if compresses {
         features = features.union(Feature::Compression.into()); // corruption may have hidden its note
     }
@@ -306,6 +371,7 @@ async fn build_database(
 async fn read_removals(
     mirror: &Mirror<'_>,
     moment: &Moment,
+    searched: Option<&[TrimReplay]>,
     options: RestoreOptions,
     on_report: OnReport<'_>,
 ) -> Result<Vec<(Tombstones, Option<TrimReplay>)>, BackupError> {
@@ -314,7 +380,11 @@ async fn read_removals(
     let total_bytes = logs.iter().map(|log| bytes_before(log.end.position())).sum();
     for (log, events) in logs.iter().zip(moment.events.clone()) {
         let (unapplied, mut trims) = (mirror.unapplied_tombstones(log.end).await?, None);
-        if mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim) {
+        let has_trims =
+            mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim);
+        if let Some(searched) = searched {
+            trims = searched.get(usize::from(log.bucket_id())).filter(|_| has_trims).cloned();
+        } else if has_trims {
             let start = CopyEnd::empty(moment, log.end.position().bucket_id);
             let on_read = &mut |place| {
                 let bytes = done_bytes + bytes_before(place);
@@ -339,11 +409,10 @@ fn summarize_removals(removals: &[(Tombstones, Option<TrimReplay>)]) -> (bool, u
     (removals.iter().any(|(it, _)| it.is_incomplete), trims.map(TrimReplay::trimmed_later).sum())
 }
 
-/// Copies one bucket's log until the copy contains `events` events, redacting the events in `erased`. Durable on
-/// return.
+/// Copies one bucket's log until the copy contains `events` events. Durable on return.
 async fn copy_log(
     source: &LogFiles<'_>,
-    erased: &EventSet,
+    filter: FrameFilter<'_>,
     writer: &mut LogWriter<'_>,
     events: u64,
     progress: &mut Progress,
@@ -352,10 +421,15 @@ async fn copy_log(
     let mut reader = source.reader();
     while writer.log.events < events {
         let mut frames = frames_after(&mut reader, writer.log.position()).await?;
-        if !erased.is_empty() {
-            let mut bytes = Vec::with_capacity(frames.bytes.len());
+        if !filter.erased.is_empty() || filter.searched.is_some() {
+            let (mut bytes, mut count) =
+                (Vec::with_capacity(frames.bytes.len()), writer.log.events);
             for frame in frame::decode_all(&frames.bytes) {
-                erased.redact(&frame).map_or(frame, |it| it.frame).put_stored(&mut bytes);
+                if count >= events {
+                    break;
+                }
+                count += u64::from(frame.header.event_count);
+                filter.apply(frame)?.put_stored(&mut bytes);
             }
             frames.bytes = bytes.into();
         }
@@ -372,7 +446,7 @@ async fn finish_committed(
     io: &Io,
     dir: &Path,
     mirror: &Mirror<'_>,
-    moment: Moment,
+    Selection { moment, trims }: Selection,
     sizes: &DatabaseOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
@@ -398,7 +472,8 @@ async fn finish_committed(
         return Err(not_empty());
     }
     let options = RestoreOptions { accept_holes: true, ..RestoreOptions::default() };
-    let removals = read_removals(mirror, &restored.moment, options, on_report).await?;
+    let removals =
+        read_removals(mirror, &restored.moment, trims.as_deref(), options, on_report).await?;
     (restored.may_miss_erasures, restored.trimmed_later) = summarize_removals(&removals);
     staging::finish(io, dir).await;
     Ok(restored)

@@ -109,6 +109,10 @@ impl RedactionBatch<'_> {
 }
 
 async fn apply_journal(log: &LogFiles<'_>, journal: Journal) -> Result<(), BackupError> {
+    let _appends = match journal.segment >= log.end.last_segment() {
+        true => Some(log.append_lock.lock().await),
+        false => None,
+    };
     if let Some(objects) = &log.objects {
         let patch = |start, frames: &Bytes| {
             let mut frames = frames.to_vec();

@@ -7,9 +7,12 @@
 //! 5. Apply new tombstones to the frames that earlier runs copied.
 //! 6. Verify a fraction of the old data. This comes late so that it never delays backing up new events.
 //! 7. [Prune](super::prune) the backup, if the caller asks for that.
+//!
+//! A [continuous backup](super::follow) then repeats these steps, each at its own interval.
 
+use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use sierradb_io::{DirLock, Io, Mono, mutant, site};
@@ -18,15 +21,20 @@ use super::catalog::Catalog;
 use super::copy::{CopyEnd, LogWriter, Pace, Requirements, SegmentSink, ThrottledOrigin};
 use super::error::BackupError;
 use super::files::LogFiles;
+use super::follow::Following;
+use super::objects::pieces::small_piece_bytes;
 use super::objects::{Location, ObjectMirror, PieceWriter, resolve_error};
-use super::origin::{LogPlace, Moment, Origin};
+use super::origin::{Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
 use super::report::{OnReport, Progress, Report};
 use super::source::verified_header;
 use super::target::{self, TargetDisk};
-use crate::base::limits::{BACKUP_SAVE_INTERVAL, OBJECTS_SAVE_INTERVAL_MS};
+use crate::base::limits::{BACKUP_SAVE_INTERVAL, OBJECTS_SAVE_INTERVAL_MS, SMALL_UPLOADS};
 use crate::directory::data_dir::CATALOG_NAME;
 use crate::directory::log_ends::list_dir;
 use crate::directory::manifest::MANIFEST_NAME;
+use crate::index::removed::frames::has_notes;
+use crate::segment::event_codec::append_time_ns;
+use crate::segment::frame;
 
 /// The result of a backup run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,8 +51,8 @@ pub struct BackedUp {
 pub struct BackupOptions {
     /// The rate limit for copying.
     pub pace: Pace,
-    /// If set, snapshots older than this are removed, with the trimmed content that only they need, and full segments
-    /// are compressed. The newest snapshot always stays.
+    /// If set, the backup keeps only what a restore to a moment of at most this age needs. Older snapshots but the newest
+    /// of them are removed, with the trimmed content that only they need, and full segments are compressed.
     pub keep: Option<Duration>,
 }
 
@@ -57,13 +65,27 @@ pub(super) struct BackupRun<'a, O> {
     pub(super) objects: Option<Arc<ObjectMirror>>,
     pub(super) origin: ThrottledOrigin<'a, O>,
     pub(super) catalog: Catalog,
-    pub(super) on_report: OnReport<'a>,
-    keep: Option<Duration>,
-    /// The oldest snapshot when the run began.
+    /// It is shared with the work that runs beside the copy.
+    pub(super) on_report: Arc<dyn Fn(Report) + Send + Sync + 'a>,
+    pub(super) keep: Option<Duration>,
+    /// The oldest snapshot when the run began, or when it last pruned.
     pub(super) oldest_at_start: Option<Moment>,
+    /// The ends of the logs at the snapshot up to which tombstones were last applied.
+    pub(super) erased_ends: Vec<CopyEnd>,
     saved_at: Mono,
     /// Whether this run marked a segment as corrupt while copying new frames.
-    has_new_suspects: bool,
+    pub(super) has_new_suspects: bool,
+    pub(super) following: Option<Following>,
+    append_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// A log that is being extended.
+struct LogCopy<'a> {
+    writer: LogWriter<'a>,
+    start: CopyEnd,
+    /// The ends of the completed segments. They enter the catalog only with a resume point, after a sync, because the
+    /// catalog can be saved at any time.
+    full_segments: Vec<LogPlace>,
 }
 
 /// Adds a new snapshot of `origin` to the backup at `location`, and creates the backup if that is empty or missing.
@@ -75,7 +97,19 @@ pub async fn back_up_to(
     io: &Io,
     origin: &mut impl Origin,
     location: Location<'_>,
+    options: BackupOptions,
+    on_report: OnReport<'_>,
+) -> Result<BackedUp, BackupError> {
+    run_backup(io, origin, location, options, None, on_report).await
+}
+
+/// Implements [`back_up_to`], and with `following` a continuous backup.
+pub(super) async fn run_backup(
+    io: &Io,
+    origin: &mut impl Origin,
+    location: Location<'_>,
     BackupOptions { pace, keep }: BackupOptions,
+    following: Option<Following>,
     on_report: OnReport<'_>,
 ) -> Result<BackedUp, BackupError> {
     let (disk, io) = TargetDisk::wrap(io);
@@ -86,7 +120,12 @@ pub async fn back_up_to(
         Some(objects) => (None, objects.prepare_backup(on_report).await?),
         None => (Some(lock(io, dir).await?), Catalog::load(io, dir).await?),
     };
-    let moment = origin.moment().await?;
+    let kind = if following.is_some() { CutKind::NoPause } else { CutKind::Snapshot };
+    let cut = origin.cut(kind).await?;
+    let moment = cut.moment.clone();
+    if let (Some(objects), Some(_)) = (&objects, &following) {
+        objects.remember_small_pieces();
+    }
     moment.sizes().validate()?;
     let catalog = match catalog {
         Some(catalog) if catalog.is_same_database(&moment) => catalog,
@@ -97,30 +136,51 @@ pub async fn back_up_to(
     };
     let origin = ThrottledOrigin::new(io, origin, pace);
     let (saved_at, oldest_at_start) = (io.clock().now(), catalog.snapshots().next());
+    let on_report = Mutex::new(on_report);
     let mut run = BackupRun {
         io,
         disk,
         dir,
         objects,
         origin,
+        erased_ends: catalog.logs.clone(),
         catalog,
-        on_report,
+        on_report: Arc::new(move |it| on_report.lock().unwrap_or_else(PoisonError::into_inner)(it)),
         keep,
         oldest_at_start,
         saved_at,
         has_new_suspects: false,
+        following,
+        append_lock: Arc::default(),
     };
-    let added = Box::pin(run.add_snapshot(&moment))
-        .await
-        .map_err(|it| resolve_error(run.objects.as_deref(), it));
-    if let Some(objects) = &run.objects
-        && !matches!(added, Ok(_) | Err(BackupError::Objects(_)))
-    {
-        drop(objects.discard_uploads().await); // if this fails, the next run deletes the uploads
+    let added = Box::pin(async {
+        let added = run.add_snapshot(&cut).await?;
+        run.follow_until_stopped(moment.clone()).await.map(|()| added)
+    });
+    let added = added.await.map_err(|it| resolve_error(run.objects.as_deref(), it));
+    if run.has_stopped() {
+        // Leave no erased content, no outdated spare catalog, and no pieces that merges have replaced.
+        run.following = None;
+        let ended = Box::pin(async {
+            run.apply_erasures().await?;
+            run.save_with_spare().await
+        });
+        ended.await.map_err(|it| resolve_error(run.objects.as_deref(), it))?;
+        return Ok(BackedUp { moment, added: Progress::default() });
+    }
+    match (&run.objects, &added) {
+        (None, _) | (_, Ok(_)) => {}
+        // The next run must not list the pieces before these uploads have ended.
+        (Some(objects), Err(BackupError::Objects(_))) if run.following.is_some() => {
+            objects.wait_for_uploads().await;
+        }
+        (Some(_), Err(BackupError::Objects(_))) => {}
+        (Some(objects), Err(_)) => drop(objects.discard_uploads().await), // or else the next run deletes them
     }
     let added = added?;
     run.objects.as_deref().map_or(Ok(()), ObjectMirror::require_deleted)?;
-    disk.report_skipped_sync(run.on_report);
+    disk.report_skipped_sync(&mut |it| (run.on_report)(it));
+    run.origin.inner.record_backup(&moment).await;
     Ok(BackedUp { moment, added })
 }
 
@@ -140,10 +200,12 @@ async fn lock(io: &Io, dir: &Path) -> Result<DirLock, BackupError> {
 
 impl<'a, O: Origin> BackupRun<'a, O> {
     pub(super) fn log_files(&self, end: CopyEnd) -> LogFiles<'a> {
-        LogFiles::new(self.io, self.dir, self.objects.clone(), end)
+        let append_lock = Arc::clone(&self.append_lock);
+        LogFiles { append_lock, ..LogFiles::new(self.io, self.dir, self.objects.clone(), end) }
     }
 
-    async fn add_snapshot(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
+    async fn add_snapshot(&mut self, cut: &Cut) -> Result<Progress, BackupError> {
+        let moment = &cut.moment;
         if let Some(fault) = self.catalog.fault.take() {
             (self.on_report)(Report::SpareCatalogUsed(fault));
         }
@@ -159,18 +221,22 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         if let Some(keep) = self.keep {
             self.prepare_pruning(moment, keep).await?;
         }
-        let (old_ends, old_snapshot) = (self.catalog.log_ends(), self.catalog.logs.clone());
+        self.prepare_pieces().await?;
+        let old_ends = self.catalog.log_ends();
         let previous_ms = self.catalog.snapshots().next_back().map(|previous| previous.time_ms);
-        let added = self.copy_logs(moment).await?;
-        self.catalog.add_snapshot(moment);
+        let added = self.copy_logs(cut).await?;
+        let snapshot = self.list_snapshot(cut);
         self.save_with_spare().await?;
+        self.begin_following(moment, &snapshot).await;
         // In object storage, this also confirms that all uploads have arrived.
         if self.has_new_suspects || self.objects.is_some() {
             self.repair_suspects().await?;
         }
-        self.apply_erasures(&old_snapshot).await?;
-        let elapsed_ms = previous_ms.map_or(0, |it| moment.time_ms.saturating_sub(it));
-        self.reverify_old(&old_ends, elapsed_ms).await?;
+        self.apply_erasures().await?;
+        if self.is_following() {
+            self.save_with_spare().await?; // the pieces with erased content must not wait for the verification
+        }
+        self.reverify_old(&old_ends, moment, previous_ms).await?;
         if let Some(keep) = self.keep {
             self.prune(moment, keep).await?;
         }
@@ -178,6 +244,21 @@ impl<'a, O: Origin> BackupRun<'a, O> {
             self.save_with_spare().await?; // deletes the pieces that this run has replaced
         }
         Ok(added)
+    }
+
+    /// Lists the copied logs as the snapshot of `cut`, and returns that.
+    pub(super) fn list_snapshot(&mut self, cut: &Cut) -> Moment {
+        let events = self.catalog.log_ends().iter().map(|log| log.events).collect();
+        let snapshot = Moment { events, ..cut.moment.clone() };
+        self.catalog.add_snapshot(&snapshot);
+        self.set_closed(cut);
+        snapshot
+    }
+
+    pub(super) fn set_closed(&mut self, cut: &Cut) {
+        // Use the earlier of two clocks, so that one which has jumped forward cannot make the backup look newer.
+        let now_ms = self.io.clock().wall().0;
+        self.catalog.closed = cut.closed.map(|it| Closed { wall_ms: it.wall_ms.min(now_ms), ..it });
     }
 
     /// Checks that each log of the source database continues the backup's last snapshot. Discards any resume point from
@@ -233,83 +314,144 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         }
     }
 
-    /// Copies new frames from the source database until every backed-up log reaches the snapshot `moment`. Durable on
-    /// return.
-    async fn copy_logs(&mut self, moment: &Moment) -> Result<Progress, BackupError> {
+    /// In object storage, drops what an interrupted run has copied after the ends of the logs. Also reads the headers of
+    /// the last segments, which each piece repeats, and which the catalog does not have.
+    async fn prepare_pieces(&mut self) -> Result<(), BackupError> {
+        let Some(objects) = self.objects.clone() else { return Ok(()) };
+        for log in self.catalog.log_ends() {
+            let (files, end) = (self.log_files(log), log.position());
+            let open = || async {
+                objects.truncate(log).await?;
+                let start = files.segment_start(end.segment).await?;
+                start.ok_or_else(|| end.no_frame_error("the segment header is corrupt"))
+            };
+            let start = self.with_repair(&files, end.segment, open).await?;
+            self.catalog.set_last_header(*start.header());
+        }
+        Ok(())
+    }
+
+    /// Copies new frames from the source database until every backed-up log reaches `cut`. Durable on return.
+    pub(super) async fn copy_logs(&mut self, cut: &Cut) -> Result<Progress, BackupError> {
+        let closed_ns = match self.following {
+            Some(_) => Some(cut.closed.ok_or(BackupError::NotClosed)?.time_ns),
+            None => None,
+        };
+        let _appends = Arc::clone(&self.append_lock).lock_owned().await;
         let ends = self.catalog.log_ends();
         let had: u64 = ends.iter().map(|log| log.events).sum();
-        let total_events = moment.event_count().saturating_sub(had);
-        let mut progress = Progress { total_events, ..Progress::default() };
-        for (log, events) in ends.into_iter().zip(moment.events.clone()) {
-            let mut writer = self.open_writer(log).await?;
-            writer.compresses = self.keep.is_some();
-            // The end positions of completed segments. They enter the catalog only with a resume point, after a sync,
-            // because the catalog can be saved at any time.
-            let mut full_segments = Vec::new();
-            while writer.log.events < events {
-                let place = writer.log.position();
-                let frames = self.origin.frames(place).await?;
-                writer.append(frames, events, &mut progress).await?;
-                self.require_features(writer.needs).await?;
-                match writer.compact().await {
-                    // Compaction found corruption in frames that an earlier backup run copied. Mark the segment for
-                    // repair.
-                    Err(BackupError::Compaction { .. }) => {
-                        self.log_files(writer.log).mark_corrupt(place.segment).await?;
-                        self.has_new_suspects = true;
-                    }
-                    compacted => compacted?,
-                }
-                if writer.log.position().segment != place.segment {
-                    full_segments.push(place);
-                }
-                (self.on_report)(Report::Copying(progress));
-                if self.is_save_due() && !mutant!(self.io, resume_point_not_saved) {
-                    writer.sync().await?;
-                    self.record_progress(&writer, &log, &mut full_segments);
-                    self.save_catalog().await?;
-                }
+        let total_events = cut.moment.event_count().saturating_sub(had);
+        let (mut progress, mut unsynced) =
+            (Progress { total_events, ..Progress::default() }, VecDeque::new());
+        for (log, events) in ends.into_iter().zip(cut.moment.events.clone()) {
+            if log.events >= events && self.is_following() {
+                continue;
             }
-            writer.sync().await?;
-            if writer.log != log {
-                self.record_progress(&writer, &log, &mut full_segments);
+            let (mut copy, bytes_before) = (self.open_copy(log).await?, progress.bytes);
+            self.copy_log(&mut copy, events, closed_ns, &mut progress).await?;
+            copy.writer.begin_sync().await?;
+            unsynced.push_back(copy);
+            // The small uploads of several buckets overlap, so that their latencies do not add up.
+            let is_small = progress.bytes - bytes_before < small_piece_bytes();
+            let limit = if is_small && self.objects.is_some() { SMALL_UPLOADS } else { 0 };
+            while unsynced.len() > limit
+                && let Some(mut copy) = unsynced.pop_front()
+            {
+                self.sync_copy(&mut copy).await?;
             }
+        }
+        for mut copy in unsynced {
+            self.sync_copy(&mut copy).await?;
         }
         Ok(progress)
     }
 
-    async fn open_writer(&mut self, log: CopyEnd) -> Result<LogWriter<'a>, BackupError> {
-        let Some(objects) = self.objects.clone() else {
-            return LogWriter::open(self.io, self.dir, log).await;
-        };
-        let (files, end) = (self.log_files(log), log.position());
-        // Each piece repeats the header of its segment, which the catalog does not have.
-        let open = || async {
-            objects.truncate(log).await?;
-            let start = files.segment_start(end.segment).await?;
-            start.ok_or_else(|| end.no_frame_error("the segment header is corrupt"))
-        };
-        let start = self.with_repair(&files, end.segment, open).await?;
-        let sink = SegmentSink::Pieces(PieceWriter::resume(&objects, *start.header()));
-        Ok(LogWriter::new(self.io, files.dir, Some(sink), log))
+    /// Extends a log to `events` events, or only up to its first event after `closed_ns`.
+    async fn copy_log(
+        &mut self,
+        copy: &mut LogCopy<'a>,
+        mut events: u64,
+        closed_ns: Option<u64>,
+        progress: &mut Progress,
+    ) -> Result<(), BackupError> {
+        while copy.writer.log.events < events {
+            let (writer, place) = (copy.writer.log, copy.writer.log.position());
+            let frames = self.origin.frames(place).await?;
+            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it)) {
+                events = events.min(closed);
+            }
+            if events == writer.events {
+                break;
+            }
+            let writer = &mut copy.writer;
+            writer.append(frames, events, progress).await?;
+            self.require_features(writer.needs).await?;
+            match writer.compact().await {
+                // Compaction found corruption in frames that an earlier backup run copied. Mark the segment for repair.
+                Err(BackupError::Compaction { .. }) => {
+                    self.log_files(writer.log).mark_corrupt(place.segment).await?;
+                    self.has_new_suspects = true;
+                }
+                compacted => compacted?,
+            }
+            if writer.log.position().segment != place.segment {
+                copy.full_segments.push(place);
+            }
+            // A continuous backup has no time to search all segments for the targets of an erasure.
+            if let Some((ranges, end)) = writer.full_ranges.take().filter(|_| closed_ns.is_some()) {
+                ranges.store(&self.log_files(writer.log), place.segment, end).await?;
+            }
+            (self.on_report)(Report::Copying(*progress));
+            if self.is_save_due() && !mutant!(self.io, resume_point_not_saved) {
+                self.sync_copy(copy).await?;
+                self.save_catalog().await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Records the synced progress of `writer` since `start` in the catalog: the resume point, the lengths of completed
-    /// segments, and the first unapplied tombstone.
-    fn record_progress(
-        &mut self,
-        writer: &LogWriter<'_>,
-        start: &CopyEnd,
-        full_segments: &mut Vec<LogPlace>,
-    ) {
+    async fn open_copy(&mut self, log: CopyEnd) -> Result<LogCopy<'a>, BackupError> {
+        let mut writer = match &self.objects {
+            Some(objects) => {
+                let sink = SegmentSink::Pieces(PieceWriter::resume(objects, *log.segment.header()));
+                LogWriter::new(self.io, self.log_files(log).dir, Some(sink), log)
+            }
+            None => LogWriter::open(self.io, self.dir, log).await?,
+        };
+        // A continuous backup leaves compression to pruning, which runs beside the copy.
+        writer.compresses = self.keep.is_some() && !self.is_following();
+        if let Some(following) = &mut self.following {
+            writer.ranges = following.ranges.remove(&log.position().bucket_id);
+        }
+        Ok(LogCopy { writer, start: log, full_segments: Vec::new() })
+    }
+
+    /// Syncs a copy, and records its progress in the catalog: the resume point, the lengths of completed segments, and
+    /// the first unapplied tombstone.
+    async fn sync_copy(&mut self, copy: &mut LogCopy<'_>) -> Result<(), BackupError> {
+        let LogCopy { writer, start, full_segments } = copy;
+        let bucket_id = start.position().bucket_id;
+        writer.sync().await?;
+        if let Some((following, ranges)) = self.following.as_mut().zip(writer.ranges.clone()) {
+            following.ranges.insert(bucket_id, ranges);
+        }
+        if writer.log == *start {
+            return Ok(());
+        }
         self.catalog.set_resume_point(writer.log);
         self.catalog.compression_note = self.catalog.compression_note.or(writer.compression_note);
         full_segments.drain(..).for_each(|end| self.catalog.set_segment_len(end));
         // The source sends frames already redacted, so tombstones must be applied only if the log has frames from
-        // earlier backup runs.
+        // earlier cuts.
         if let Some(tombstone) = writer.first_tombstone.filter(|_| start.has_frames()) {
-            self.catalog.add_unapplied(start.position().bucket_id, tombstone);
+            self.catalog.add_unapplied(bucket_id, tombstone);
+            if let Some(following) = &mut self.following {
+                let known = following.tombstones.entry(bucket_id);
+                let (_, targets) = known.or_insert_with(|| (tombstone, Default::default()));
+                targets.merge(std::mem::take(&mut writer.erased));
+            }
         }
+        Ok(())
     }
 
     /// Adds the required format and features to the catalog. New removal features are saved at once, so that older
@@ -326,6 +468,11 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         Ok(())
     }
 
+    /// Delays the next resume point, which a short copy does not need.
+    pub(super) fn postpone_save(&mut self) {
+        self.saved_at = self.io.clock().now();
+    }
+
     pub(super) fn is_save_due(&self) -> bool {
         let interval = match self.objects {
             Some(_) => Duration::from_millis(self.io.knob(
@@ -340,8 +487,11 @@ impl<'a, O: Origin> BackupRun<'a, O> {
 
     /// Stores the catalog and its spare copy. In object storage, this also deletes the pieces that they do not list.
     pub(super) async fn save_with_spare(&mut self) -> Result<(), BackupError> {
-        if let Some(objects) = &self.objects {
-            return objects.store_and_sweep(&self.catalog).await;
+        self.set_spare_outdated(false);
+        match &self.objects {
+            Some(_) if self.is_following() => return self.sweep_beside_copy().await,
+            Some(objects) => return objects.store_and_sweep(&self.catalog).await,
+            None => {}
         }
         self.save_catalog().await?;
         Ok(self.catalog.store_spare(self.io, self.dir).await?)
@@ -360,4 +510,17 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         self.saved_at = self.io.clock().now();
         Ok(())
     }
+}
+
+/// Returns how many events `log` has with those of `frames` that precede the first event after `closed_ns`, or `None` if
+/// `frames` have no such event.
+fn count_closed(frames: &Frames, log: &CopyEnd, closed_ns: u64) -> Option<u64> {
+    let (mut events, partition_count) = (log.events, log.segment.header().partition_count);
+    for frame in frame::decode_all(&frames.bytes) {
+        if append_time_ns(&frame) > Some(closed_ns) && !has_notes(&frame, partition_count) {
+            return Some(events);
+        }
+        events += u64::from(frame.header.event_count);
+    }
+    None
 }

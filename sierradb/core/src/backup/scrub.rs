@@ -1,13 +1,12 @@
 //! Finds corruption in a backup's old segments during a backup run, and repairs it from the source database.
 //!
 //! A segment is a *suspect* if it is missing, is marked as corrupt, or differs in length from the catalog. Every run
-//! verifies all suspects, and all segments whose length the catalog lacks. It also verifies a fraction of the other
-//! segments, continuing where the previous run stopped.
+//! verifies all suspects, and [re-reads](super::reread) some of the other segments.
 //!
 //! A repair writes a new file and renames it into place only once its last frame has the expected checksum. Until then
 //! the segment stays marked, so every later run retries the repair and fails if it is still impossible.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb_io::{mutant, site};
@@ -21,31 +20,29 @@ use super::rebuild::{PreferredSource, RebuiltSegment};
 use super::report::{Corruption, Report};
 use super::rewrite::compact_segment;
 use super::run::BackupRun;
-use crate::base::limits::{BACKUP_REREAD_MIN_BYTES, BACKUP_REREAD_PERIOD};
 use crate::index::removed::RemovalState;
 use crate::segment::file::ActiveSegment;
 use crate::store::folders::create_dirs;
 
+/// A segment to verify.
 #[derive(Clone, Copy)]
-struct VerifyJob {
+pub(super) struct VerifyJob {
     /// The end of the log that the segment belongs to.
-    log: CopyEnd,
-    number: u64,
-    len: u64,
-    /// Whether the segment was chosen by the round-robin re-read. If so, the next backup run continues re-reading after
-    /// this segment.
-    is_in_turn: bool,
+    pub(super) log: CopyEnd,
+    pub(super) number: u64,
+    pub(super) len: u64,
 }
 
 impl<O: Origin> BackupRun<'_, O> {
     /// Verifies the segments that are missing, marked or of the wrong length, and repairs the corrupt ones.
     pub(super) async fn repair_suspects(&mut self) -> Result<(), BackupError> {
         let mut jobs = Vec::new();
+        self.has_new_suspects = false;
         for log in self.catalog.log_ends() {
             let end = log.position();
             let files = self.log_files(log);
             files.clean_up().await?;
-            let listing = files.list().await?;
+            let listing = self.while_following(files.list()).await??;
             for number in 1..=log.last_segment() {
                 let (len, expected) =
                     (listing.lengths.get(&number), self.catalog.segment_len(end.bucket_id, number));
@@ -63,46 +60,9 @@ impl<O: Origin> BackupRun<'_, O> {
                     || (len.is_some() && mutant!(self.io, mirror_lengths_not_compared));
                 if !has_right_length || listing.marked.contains(&number) {
                     let len = *len.unwrap_or(&0);
-                    jobs.push(VerifyJob { log, number, len, is_in_turn: false });
+                    jobs.push(VerifyJob { log, number, len });
                 }
             }
-        }
-        self.verify_all(jobs).await
-    }
-
-    /// Verifies a fraction of the segments that earlier backup runs copied, which end at `old_ends`. The fraction is
-    /// proportional to the time since the previous snapshot.
-    pub(super) async fn reverify_old(
-        &mut self,
-        old_ends: &[CopyEnd],
-        elapsed_ms: u64,
-    ) -> Result<(), BackupError> {
-        let (mut jobs, mut known) = (Vec::new(), Vec::new());
-        for (old, log) in old_ends.iter().zip(self.catalog.log_ends()) {
-            let end = log.position();
-            for number in 1..=old.last_segment() {
-                let last_len = (number == end.segment).then_some(end.offset);
-                match last_len.or(self.catalog.segment_len(end.bucket_id, number)) {
-                    Some(len) => known.push(VerifyJob { log, number, len, is_in_turn: true }),
-                    None => {
-                        let len = log.segment.header().segment_size_bytes;
-                        jobs.push(VerifyJob { log, number, len, is_in_turn: false });
-                    }
-                }
-            }
-        }
-        let last = self.catalog.last_reread;
-        let next = known.partition_point(|job| (job.log.position().bucket_id, job.number) <= last);
-        known.rotate_left(next);
-        let total_bytes = known.iter().map(|job| job.len).sum();
-        let share = reread_budget(total_bytes, Duration::from_millis(elapsed_ms));
-        let mut left = self.io.knob(site!("backup.reread_bytes"), share, 1);
-        for job in known {
-            if left == 0 {
-                break;
-            }
-            left = left.saturating_sub(job.len);
-            jobs.push(job);
         }
         self.verify_all(jobs).await
     }
@@ -114,7 +74,7 @@ impl<O: Origin> BackupRun<'_, O> {
         number: u64,
     ) -> Result<(), BackupError> {
         let len = log.segment.header().segment_size_bytes;
-        self.verify_all(vec![VerifyJob { log, number, len, is_in_turn: false }]).await
+        self.verify_all(vec![VerifyJob { log, number, len }]).await
     }
 
     async fn verify_all(&mut self, jobs: Vec<VerifyJob>) -> Result<(), BackupError> {
@@ -125,9 +85,6 @@ impl<O: Origin> BackupRun<'_, O> {
         for job in jobs {
             self.verify(job, bytes, total_bytes).await?;
             bytes += job.len;
-            if job.is_in_turn {
-                self.catalog.last_reread = (job.log.position().bucket_id, job.number);
-            }
             if self.is_save_due() {
                 self.save_catalog().await?;
             }
@@ -138,12 +95,16 @@ impl<O: Origin> BackupRun<'_, O> {
     /// Verifies a segment, and repairs it if it is corrupt. If its header is corrupt, also verifies the previous
     /// segment to find where this segment begins. If the next segment's header is corrupt, also verifies that segment
     /// to confirm where this segment ends.
-    async fn verify(
+    pub(super) async fn verify(
         &mut self,
-        job: VerifyJob,
+        mut job: VerifyJob,
         done_bytes: u64,
         total_bytes: u64,
     ) -> Result<(), BackupError> {
+        // A continuous backup may have extended the log since the job was planned, and a repair must keep those frames.
+        let current =
+            self.catalog.log_ends().get(usize::from(job.log.position().bucket_id)).copied();
+        job.log = current.unwrap_or(job.log);
         let files = self.log_files(job.log);
         let mut number = job.number;
         let mut start = loop {
@@ -154,7 +115,7 @@ impl<O: Origin> BackupRun<'_, O> {
         };
         let mut read_bytes = 0;
         loop {
-            let on_report = &mut *self.on_report;
+            let on_report = Arc::clone(&self.on_report);
             let on_read = &mut |bytes: &Bytes, _| {
                 read_bytes += to_u64(bytes.len());
                 let bytes = done_bytes + job.len.min(read_bytes);
@@ -270,24 +231,5 @@ impl<O: Origin> BackupRun<'_, O> {
             compact_segment(io, &files.dir, number, &RemovalState::default()).await?;
         }
         Ok(end)
-    }
-}
-
-/// Returns how many of the backup's `total_bytes` to re-read for verification, given the time since the previous backup
-/// run.
-fn reread_budget(total_bytes: u64, elapsed: Duration) -> u64 {
-    let due = u128::from(total_bytes) * elapsed.as_millis() / BACKUP_REREAD_PERIOD.as_millis();
-    u64::try_from(due).unwrap_or(u64::MAX).max(BACKUP_REREAD_MIN_BYTES)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn daily_backups_reverify_all_old_data_within_a_week() {
-        let (total_bytes, day) = (7 << 40, Duration::from_secs(86_400));
-        assert_eq!(reread_budget(total_bytes, day), 1 << 40);
-        assert_eq!(reread_budget(total_bytes, Duration::ZERO), BACKUP_REREAD_MIN_BYTES);
     }
 }

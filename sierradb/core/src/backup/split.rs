@@ -19,7 +19,7 @@ use super::files::LogFiles;
 use super::mirror::frames_after;
 use super::origin::{LogPlace, Moment};
 use super::report::{OnReport, Progress, Report};
-use super::restore::RestoreOptions;
+use super::restore::{FrameFilter, RestoreOptions};
 use crate::base::limits::MAX_BUCKET_COUNT;
 use crate::base::note::count_with_hidden;
 use crate::index::removed::frames::has_notes;
@@ -139,12 +139,12 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         Ok(Self { io, moment, split, source, old_count, parts, removed, time_ns: 0 })
     }
 
-    /// Copies the first `events` events of the old log, and redacts those in `erased`. Returns the ends of the new logs,
+    /// Copies the first `events` events of the old log, as `filter` changes them. Returns the ends of the new logs,
     /// and adds their features to `needs`. Durable on return.
     pub(super) async fn copy(
         mut self,
         mut events: u64,
-        erased: &EventSet,
+        filter: FrameFilter<'_>,
         needs: &mut Requirements,
         progress: &mut Progress,
         on_report: OnReport<'_>,
@@ -166,7 +166,7 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
                 })?;
                 progress.events += count;
                 progress.bytes += frame.header.frame_len();
-                self.add(&erased.redact(&frame).map_or(frame, |it| it.frame), place).await?;
+                self.add(&filter.apply(frame)?, place).await?;
                 if events == 0 {
                     break;
                 }

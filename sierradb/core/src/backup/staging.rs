@@ -108,7 +108,7 @@ pub(super) async fn finish(io: &Io, target: &Path) {
 }
 
 /// Fails unless `target` is empty or holds a restore that was interrupted before it wrote the real manifest.
-async fn require_unused(io: &Io, target: &Path) -> Result<(), BackupError> {
+pub(super) async fn require_unused(io: &Io, target: &Path) -> Result<(), BackupError> {
     if let Err(OpenError::Restoring { .. }) = Manifest::load(io, target).await {
         return Ok(());
     }

@@ -10,6 +10,7 @@ use super::files::LogFiles;
 use super::mirror::frames_after;
 use super::origin::LogPlace;
 use super::salvage::find_end;
+use crate::base::removal::Targets;
 use crate::index::removed::frames::compacted_sequences;
 use crate::index::removed::{EventSet, RemovalState};
 use crate::repair::visit_readable_frames;
@@ -39,6 +40,24 @@ impl TrimReplay {
         let mut events = self.compacted.clone();
         events.subtract(&self.state.collect_events(|it| it.trimmed.clone()));
         events.len()
+    }
+
+    /// Returns whether one of `targets` has no content, although it is not trimmed yet.
+    pub(super) fn lacks_visible(&self, Targets { partition, sequences }: &Targets) -> bool {
+        let partition = partition.get();
+        let lacks = |it| self.compacted.contains(partition, it) && !self.is_trimmed(partition, it);
+        sequences.iter().copied().any(lacks)
+    }
+
+    /// Returns whether `frame` has lost the content of a visible event since this replay has read it.
+    pub(super) fn is_pruned_since(&self, frame: &Frame) -> bool {
+        let partition = frame.header.partition;
+        compacted_sequences(frame)
+            .any(|it| !self.compacted.contains(partition, it) && !self.is_trimmed(partition, it))
+    }
+
+    fn is_trimmed(&self, partition: u16, sequence: u64) -> bool {
+        self.state.partitions.get(&partition).is_some_and(|it| it.trimmed.contains(sequence))
     }
 
     /// Returns the events whose trims are final, but which still have their content.

@@ -443,11 +443,15 @@ pub(crate) const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a backup saves its progress, and so the most work that an interruption can lose.
 pub(crate) const BACKUP_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Successive backup runs re-read all previously copied data once within this period, however often they run.
-pub(crate) const BACKUP_REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Successive backup runs re-read all previously copied data once within this period, however often they run. It is
+/// a day short of the week that the manual promises, because a daily run can come that much too late.
+pub(crate) const BACKUP_REREAD_PERIOD: Duration = Duration::from_secs(6 * 24 * 3_600);
 
-/// Each run of a backup re-reads at least this much old data, in whole segments.
+/// Each run of a backup in a directory re-reads at least this much old data, in whole segments.
 pub(crate) const BACKUP_REREAD_MIN_BYTES: u64 = 64 << 20;
+
+/// Downloads cost money, so a run re-reads at most this much of a backup in object storage before it is due.
+pub(crate) const OBJECTS_REREAD_BYTES: u64 = 2 << 20;
 
 /// The size limit for a file of a segment's sequence ranges. It suffices for any partition count, so a longer file is
 /// treated as corrupt.
@@ -462,6 +466,21 @@ pub(crate) const OBJECTS_SAVE_INTERVAL_MS: u64 = 10_000;
 
 /// The number of pieces that a backup uploads at once. The copy waits for the oldest one.
 pub(crate) const PIECE_UPLOADS: usize = 3;
+
+/// The number of buckets whose small uploads may be in flight while a backup copies the next one.
+pub(crate) const SMALL_UPLOADS: usize = 8;
+
+/// Once a segment ends with this many small pieces, the newest of them are merged.
+pub(crate) const SMALL_PIECES: usize = 32;
+
+/// A run downloads at most this much to merge pieces, unless it is continuous. Further pieces stay as they are.
+pub(crate) const MERGE_DOWNLOAD_BYTES: u64 = 2 << 20;
+
+/// A continuous backup keeps this much of its small pieces in memory. It downloads the others to merge them.
+pub(crate) const SMALL_PIECE_CACHE_BYTES: usize = 64 << 20;
+
+/// A continuous backup retries this many failed deletions. It leaves further objects to its next start.
+pub(crate) const RETRIED_DELETIONS: usize = 10_000;
 
 /// How often one read starts again because a backup run has replaced its piece. Then the check or restore fails.
 pub(crate) const PIECE_RELOADS: u32 = 8;

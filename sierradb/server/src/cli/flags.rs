@@ -177,7 +177,8 @@ pub enum Command {
     /// Back up a running server or cluster to a directory or S3, as one consistent snapshot
     ///
     /// Backups are incremental: a later run into the same directory copies only new events. It also resumes an interrupted run
-    /// and repairs corrupt files in the backup.
+    /// and repairs corrupt files in the backup. With --follow, it keeps copying until it is stopped. --server can list several
+    /// nodes, separated by commas.
     ///
     /// Exit codes: 0 success, 2 the backup is corrupt, 3 any other failure.
     Backup(BackupArgs),

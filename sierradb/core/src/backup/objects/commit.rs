@@ -1,5 +1,8 @@
 //! Reads and writes the catalog of a mirror in object storage, and deletes the pieces that it no longer lists.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
 use sierradb_io::{Precondition, mutant};
 
 use super::ObjectMirror;
@@ -7,7 +10,7 @@ use super::pieces::{BUCKETS, Pieces, parse_epoch};
 use crate::backup::catalog::{Catalog, INVALID, SPARE_NAME};
 use crate::backup::error::BackupError;
 use crate::backup::report::{Corruption, OnReport, Report};
-use crate::base::limits::SPARE_CATALOG_ATTEMPTS;
+use crate::base::limits::{RETRIED_DELETIONS, SPARE_CATALOG_ATTEMPTS};
 use crate::base::text_file;
 use crate::directory::data_dir::{CATALOG_NAME, is_system_entry};
 
@@ -160,6 +163,14 @@ impl ObjectMirror {
         if mutant!(self.io, pieces_deleted_before_catalog) {
             self.delete_unlisted().await?;
         }
+        self.store_both_catalogs(catalog).await?;
+        self.delete_unlisted().await
+    }
+
+    pub(in crate::backup) async fn store_both_catalogs(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<(), BackupError> {
         self.store_catalog(catalog).await?;
         // Each earlier run can still write the spare copy once.
         for _ in 0..SPARE_CATALOG_ATTEMPTS {
@@ -169,19 +180,54 @@ impl ObjectMirror {
                 break;
             }
             if self.replace_catalog(SPARE_NAME, spare.tag, catalog).await?.is_some() {
-                return self.delete_unlisted().await;
+                return Ok(());
             }
         }
         Err(self.superseded_error())
     }
 
     async fn delete_unlisted(&self) -> Result<(), BackupError> {
-        let listed = self.state().pieces.keys();
+        let (listed, epoch) = (self.state().pieces.keys(), self.state().pieces.epoch);
+        let swept = std::mem::replace(&mut self.state().swept, listed.clone());
+        for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
+            let is_known = swept.contains(&key) || self.state().uploaded.contains(&key);
+            let is_obsolete = match parse_epoch(&key) {
+                Some(earlier) if earlier < epoch => !mutant!(self.io, replaced_pieces_kept),
+                Some(_) | None => is_known,
+            };
+            if is_obsolete && !listed.contains(&key) {
+                self.delete(key).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that both catalogs have dropped since the last deletions, and those whose deletion has failed.
+    /// Both catalogs must have the current pieces.
+    pub(in crate::backup) fn take_replaced(&self) -> BTreeSet<String> {
+        let state = &mut *self.state();
+        let mut replaced = std::mem::replace(&mut state.swept, state.pieces.keys());
+        replaced.append(&mut state.uploaded);
+        replaced.extend(std::mem::take(&mut state.undeleted).into_keys().take(RETRIED_DELETIONS));
+        replaced.retain(|key| !state.swept.contains(key));
+        state.failed_deletions_time = Duration::ZERO;
+        if let Some(small) = &mut state.small_pieces {
+            // Only the small pieces at the end of a log can still be merged.
+            let last: BTreeMap<_, _> =
+                state.pieces.segments.iter().map(|(id, pieces)| (id.0, pieces)).collect();
+            let tails = last.values().flat_map(|it| it.iter().rev().take_while(|it| it.is_small()));
+            let ids: BTreeSet<u64> = tails.map(|it| it.id).collect();
+            small.retain(|id, _| ids.contains(id));
+        }
+        replaced
+    }
+
+    /// Deletes the uploads of earlier runs that have arrived after this run began. The copy may continue meanwhile.
+    pub(in crate::backup) async fn delete_orphans(&self) -> Result<(), BackupError> {
         let epoch = self.state().pieces.epoch;
         for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
-            let is_earlier = parse_epoch(&key).is_some_and(|it| it < epoch)
-                && !mutant!(self.io, replaced_pieces_kept);
-            if !listed.contains(&key) && (is_earlier || self.state().uploaded.contains(&key)) {
+            if parse_epoch(&key).is_some_and(|it| it < epoch) && !self.state().swept.contains(&key)
+            {
                 self.delete(key).await;
             }
         }
@@ -190,15 +236,13 @@ impl ObjectMirror {
 
     /// Deletes the uploads of a failed run, except those that a catalog lists. No write of the catalog may be in doubt.
     pub(in crate::backup) async fn discard_uploads(&self) -> Result<(), BackupError> {
-        drop(self.uploading.write().await);
+        self.wait_for_uploads().await;
         let mut unlisted = std::mem::take(&mut self.state().uploaded);
         for name in [CATALOG_NAME, SPARE_NAME] {
             let Some(pieces) = self.fetch_catalog(name).await?.pieces else { return Ok(()) };
             unlisted = &unlisted - &pieces.keys();
         }
-        for key in unlisted {
-            self.delete(key).await;
-        }
+        self.delete_all(unlisted).await;
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::backup::catalog::{join_numbers, parse_field, parse_numbers};
+use crate::base::knobs::PIECE_BYTES;
 use crate::segment::file::FIRST_FRAME_OFFSET;
 
 pub(super) const BUCKETS: &str = "buckets/";
@@ -37,6 +38,15 @@ pub(in crate::backup) struct Pieces {
 }
 
 impl Piece {
+    /// Returns whether the piece may still be merged with later ones.
+    pub(super) fn is_small(&self) -> bool {
+        self.len < small_piece_bytes()
+    }
+
+    pub(super) fn matches(&self, object: &[u8]) -> bool {
+        (object.len() as u64, crc32c::crc32c(object)) == (self.stored_len, self.checksum)
+    }
+
     pub(super) fn key(&self, (bucket_id, number): SegmentId) -> String {
         format!("{}{number:010}-{}-{:016x}.seg", bucket_folder(bucket_id), self.epoch, self.id)
     }
@@ -76,6 +86,11 @@ impl Pieces {
         }
         Some(Self { epoch: parse_field(fields, "epoch").filter(|it| *it < u64::MAX)?, segments })
     }
+}
+
+/// Returns the number of bytes of frames from which a piece is never merged.
+pub(in crate::backup) fn small_piece_bytes() -> u64 {
+    PIECE_BYTES.get() as u64 / 4
 }
 
 pub(super) fn bucket_folder(bucket_id: u16) -> String {

@@ -51,7 +51,13 @@ impl ObjectMirror {
             return Ok(Arc::clone(recent));
         }
         let key = piece.key(segment);
-        let object = self.objects.get(&key, None).await?.map(|it| it.bytes);
+        let mut object = self.read_spooled(piece).await;
+        if object.is_none() {
+            object = self.objects.get(&key, None).await?.map(|it| it.bytes);
+            if let Some(object) = object.clone().filter(|it| it.len() as u64 == piece.stored_len) {
+                self.spool(piece, object).await;
+            }
+        }
         if object.is_none() && self.is_replaced(segment, piece).await? {
             self.io.mark(site!("backup.piece_replaced"));
             return Err(self.superseded_error());
@@ -62,8 +68,7 @@ impl ObjectMirror {
             "the object is missing"
         };
         let object = object.unwrap_or_default();
-        let is_intact =
-            (object.len() as u64, crc32c::crc32c(&object)) == (piece.stored_len, piece.checksum);
+        let is_intact = piece.matches(&object);
         let (header, frames) = unpack(&object, range_len(&(0..piece.len)));
         let unpacked = Arc::new(UnpackedPiece { piece, header, frames: frames.into(), is_intact });
         let mut state = self.state();

@@ -1,7 +1,8 @@
 //! Uploads pieces. Each one is compressed and sent on a thread of its own, while the run fetches the next frames.
 //!
-//! A small piece at the end of a segment is merged into the next one, unless it is twice as large. So frequent runs
-//! leave only a logarithmic number of pieces, and none uploads more than one piece per bucket again.
+//! The small pieces at the end of a segment are merged with the next frames once all of them together are not small any
+//! more, so under load each byte is uploaded twice. If few events arrive, the newest are merged once there are
+//! [`SMALL_PIECES`]. So the number of pieces follows the data, however often it is copied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,14 +13,16 @@ use sierradb_io::{Precondition, TaskName, site};
 use tokio::sync::oneshot;
 
 use super::ObjectMirror;
-use super::pieces::{Piece, SegmentId, with_offsets};
+use super::pieces::{Piece, SegmentId, small_piece_bytes, with_offsets};
 use crate::backup::copy::CopyEnd;
 use crate::backup::error::BackupError;
 use crate::backup::files::mark_name;
 use crate::backup::origin::LogPlace;
 use crate::base::error::OpenError;
 use crate::base::knobs::PIECE_BYTES;
-use crate::base::limits::PIECE_UPLOADS;
+use crate::base::limits::{
+    MERGE_DOWNLOAD_BYTES, PIECE_UPLOADS, SMALL_PIECE_CACHE_BYTES, SMALL_PIECES,
+};
 use crate::segment::compacted::format::range_len;
 use crate::segment::compacted::pack;
 use crate::segment::file::SegmentHeader;
@@ -43,6 +46,11 @@ impl ObjectMirror {
         let piece = Piece { epoch, id: self.random_u64(), len, stored_len: 0, checksum: 0 };
         let (mirror, key) = (Arc::clone(self), piece.key(segment_id(&header)));
         self.state().uploaded.insert(key.clone());
+        if let Some(small) = self.state().small_pieces.as_mut().filter(|_| piece.is_small())
+            && small.values().map(Bytes::len).sum::<usize>() < SMALL_PIECE_CACHE_BYTES
+        {
+            small.insert(piece.id, Bytes::copy_from_slice(&frames));
+        }
         let in_flight = Arc::clone(&self.uploading).read_owned().await;
         let work = async move {
             let failed =
@@ -59,6 +67,28 @@ impl ObjectMirror {
         let body = Box::pin(async move { drop(sender.send(work.await)) });
         self.io.spawner().dedicated(TaskName { role: "upload", key: 0 }, body);
         Upload(receiver)
+    }
+
+    /// Returns how many bytes this run may still download to merge pieces.
+    fn merge_budget(&self) -> u64 {
+        let state = self.state();
+        let left = MERGE_DOWNLOAD_BYTES.saturating_sub(state.merged_bytes);
+        if state.small_pieces.is_some() { u64::MAX } else { left }
+    }
+
+    /// Returns the frames of a piece that is about to be merged, or `None` if it is corrupt.
+    async fn take_frames(
+        &self,
+        segment: SegmentId,
+        piece: Piece,
+    ) -> Result<Option<Bytes>, BackupError> {
+        if let Some(frames) = self.state().small_pieces.as_mut().and_then(|it| it.remove(&piece.id))
+        {
+            return Ok(Some(frames));
+        }
+        self.state().merged_bytes += piece.stored_len;
+        let unpacked = self.load_piece(segment, piece).await?;
+        Ok(unpacked.is_intact.then(|| unpacked.frames.clone()))
     }
 
     /// Replaces the pieces of a segment whose offsets `is_affected` selects. `change` receives the offset and the
@@ -165,30 +195,34 @@ impl PieceWriter {
             state.pieces.segments.insert(*segment, pieces.clone());
             state.faults.remove(segment);
         }
-        state.recent.clear(); // so that a corrupt piece that is still listed is noticed again
+        state.recent.retain(|it| it.is_intact); // so that a corrupt piece that is still listed is noticed again
         self.segments.retain(|segment, _| *segment == segment_id(&self.header));
         Ok(())
     }
 
-    async fn flush(&mut self, is_full: bool) -> Result<(), BackupError> {
+    /// Begins to upload the frames that were written. `is_full` says that they end their segment.
+    pub(in crate::backup) async fn flush(&mut self, is_full: bool) -> Result<(), BackupError> {
         let (segment, mut frames) = (segment_id(&self.header), std::mem::take(&mut self.frames));
         if frames.is_empty() {
             return Ok(());
         }
         let is_settled = self.uploads.iter().all(|it| it.0 != segment);
         let pieces = self.segments.entry(segment).or_default();
-        while let Some(&last) = pieces.last().filter(|_| is_settled)
-            && last.len + frames.len() as u64 <= PIECE_BYTES.get() as u64
-            && (is_full || last.len < 2 * frames.len() as u64)
-        {
-            let earlier = self.mirror.load_piece(segment, last).await?;
-            if !earlier.is_intact {
+        let budget = if is_settled { self.mirror.merge_budget() } else { 0 };
+        let mut merged = VecDeque::new();
+        for _ in 0..count_to_merge(pieces, frames.len() as u64, is_full, budget) {
+            let Some(&last) = pieces.last() else { break };
+            let Some(earlier) = self.mirror.take_frames(segment, last).await? else {
                 self.mirror.set(segment.0, &mark_name(segment.1), Some(Bytes::new())).await?;
                 break;
-            }
+            };
             self.mirror.io.mark(site!("backup.pieces_merged"));
-            frames = [&earlier.frames, frames.as_slice()].concat();
+            merged.push_front(earlier);
             pieces.pop();
+        }
+        if !merged.is_empty() {
+            merged.push_back(frames.into());
+            frames = merged.make_contiguous().concat();
         }
         self.wait_for_uploads(PIECE_UPLOADS - 1).await?;
         self.uploads.push_back((segment, self.mirror.upload(self.header, frames).await));
@@ -203,5 +237,54 @@ impl PieceWriter {
             self.segments.entry(segment).or_default().push(piece);
         }
         Ok(())
+    }
+}
+
+/// Returns how many of the last `pieces` to merge with `len` bytes of new frames, within `budget` stored bytes.
+fn count_to_merge(pieces: &[Piece], len: u64, is_full: bool, mut budget: u64) -> usize {
+    let (mut total, mut count, mut similar) = (len, 0, 0);
+    for piece in pieces.iter().rev().take_while(|it| it.is_small()) {
+        if piece.stored_len > budget || total + piece.len > PIECE_BYTES.get() as u64 {
+            break;
+        }
+        // A piece from an earlier merge waits for others of its size, so that it is not uploaded again each time.
+        if similar == count && (count < SMALL_PIECES / 2 || 4 * piece.len <= total) {
+            similar += 1;
+        }
+        (total, count, budget) = (total + piece.len, count + 1, budget - piece.stored_len);
+    }
+    match count {
+        _ if is_full || total >= small_piece_bytes() => count,
+        SMALL_PIECES.. => similar,
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds `len` bytes 20,000 times. Returns how often each byte was uploaded, and the most small pieces at one time.
+    fn add_often(len: u64) -> (f64, usize) {
+        let (mut pieces, mut uploaded, mut most) = (Vec::<Piece>::new(), 0, 0);
+        for id in 0..20_000 {
+            let kept = pieces.len() - count_to_merge(&pieces, len, false, u64::MAX);
+            let len = len + pieces.drain(kept..).map(|it| it.len).sum::<u64>();
+            pieces.push(Piece { epoch: 1, id, len, stored_len: len, checksum: 0 });
+            uploaded += len;
+            most = most.max(pieces.iter().rev().take_while(|it| it.is_small()).count());
+        }
+        assert!(pieces.iter().filter(|it| it.is_small()).count() <= SMALL_PIECES);
+        let hundredths = u32::try_from(uploaded * 100 / (20_000 * len)).unwrap();
+        (f64::from(hundredths) / 100.0, most)
+    }
+
+    #[test]
+    fn frequent_copies_leave_few_pieces_and_upload_each_byte_only_a_few_times() {
+        for (len, most_uploads) in [(500_000, 2.0), (150_000, 2.0), (20_000, 3.0), (200, 6.0)] {
+            let (uploads, small_pieces) = add_often(len);
+            assert!(uploads <= most_uploads, "{len}: {uploads}");
+            assert!(small_pieces <= SMALL_PIECES, "{len}: {small_pieces}");
+        }
     }
 }

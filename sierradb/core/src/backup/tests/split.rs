@@ -127,7 +127,7 @@ fn each_snapshot_has_the_same_events_and_removals_as_after_a_plain_restore() {
             let mut found = Vec::new();
             for count in [2, 4, 8] {
                 let dir = format!("/{visible}-{count}");
-                split(&io, &dir, count, RestoreOptions { until_ms, accept_holes: false })
+                split(&io, &dir, count, RestoreOptions { until_ms, accept_holes: false, at: None })
                     .await
                     .unwrap();
                 found.push(verified_contents(&io, &dir, count).await);

@@ -21,6 +21,11 @@ pub(crate) fn has_notes(frame: &Frame, partition_count: u32) -> bool {
     frame.header.kind.has_events() && u32::from(frame.header.partition) >= partition_count
 }
 
+pub(crate) fn has_feature_notes(frame: &Frame, partition_count: u32) -> bool {
+    has_notes(frame, partition_count)
+        && events(frame).all(|note| note.stream_id == NoteStream::Features.id().as_bytes())
+}
+
 pub(crate) fn enables_feature(frame: &Frame, partition_count: u32, feature: Feature) -> bool {
     has_notes(frame, partition_count)
         && events(frame).any(|note| {

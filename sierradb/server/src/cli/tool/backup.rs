@@ -1,5 +1,6 @@
 //! `sierradb backup` and `sierradb restore`.
 
+mod follow;
 mod progress;
 mod remote;
 #[cfg(feature = "s3")]
@@ -14,12 +15,12 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
 use sierradb::backup::{
-    self, BackupError, BackupOptions, Inspection, Moment, Pace, Report, RestoreOptions, Restored,
-    Split,
+    self, BackupError, BackupOptions, Inspection, Moment, Pace, PointError, Report, RestoreOptions,
+    RestorePoint, RestoreRange, Restored, Split,
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
-use sierradb_io::Io;
-use sierradb_protocol::KeyRule;
+use sierradb_io::{Io, Shutdown};
+use sierradb_protocol::{KeyRule, Position};
 
 use self::progress::ProgressDisplay;
 use self::remote::RemoteSource;
@@ -42,12 +43,15 @@ pub struct BackupArgs {
     /// Maximum copy rate in MiB per second; 0 means no limit
     #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
     pub rate: u64,
-    /// Remove snapshots older than this (such as 30d or 12h), drop the trimmed events that only they need, and compress the
-    /// backup. The newest snapshot always stays
+    /// Keep what a restore to any moment of this age (such as 30d or 12h) needs. Remove older snapshots, drop the trimmed
+    /// events that only they need, and compress the backup
     #[arg(long, value_name = "AGE", value_parser = parse_age)]
     pub keep: Option<Duration>,
+    /// Keep copying new events every two seconds until stopped, and wait during outages of the servers or the target
+    #[arg(long)]
+    pub follow: bool,
     /// Verify the whole backup instead of updating it, and list its snapshots and any corrupt files. Needs no server
-    #[arg(long, conflicts_with_all = ["server", "rate", "keep"])]
+    #[arg(long, conflicts_with_all = ["server", "rate", "keep", "follow"])]
     pub check: bool,
     /// The server to connect to
     #[command(flatten)]
@@ -67,6 +71,10 @@ pub struct RestoreArgs {
     /// milliseconds since 1970 [default: the newest snapshot]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
+    /// Restore exactly the events up to this moment: a time as for --until, or the position of an event, as EALL ORDERED
+    /// and EGET give it
+    #[arg(long, value_name = "TIME|POSITION", value_parser = parse_point, conflicts_with_all = ["until", "accept_hole"])]
+    pub at: Option<RestorePoint>,
     /// Restore a corrupt backup: keep every readable event, and replace lost events with placeholder events
     #[arg(long)]
     pub accept_hole: bool,
@@ -76,12 +84,26 @@ pub struct RestoreArgs {
     pub buckets: Option<u16>,
 }
 
+fn parse_point(text: &str) -> Result<RestorePoint, String> {
+    let word = text.trim().to_ascii_lowercase();
+    if let Some(position) = Position::from_word(word.as_bytes()) {
+        return Ok(RestorePoint::Position(position));
+    }
+    parse_time(text).map(RestorePoint::TimeMs).map_err(|error| {
+        match word.len() > 20 && word.bytes().all(|it| it.is_ascii_hexdigit()) {
+            true => format!("a position has 36 hexadecimal digits, but this has {}", word.len()),
+            false => error,
+        }
+    })
+}
+
 /// Updates or checks a backup. Returns the exit code: 0 success, 2 the backup is corrupt, 3 any other failure.
 ///
 /// # Errors
 /// Fails if stdout or stderr cannot be written.
 pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
-    run_backup_on(io, args, &Stdio).await
+    let stop = if args.follow { follow::stop_on_signal(io) } else { Shutdown::new() };
+    run_backup_until(io, args, &stop, &Stdio).await
 }
 
 /// Like [`run_backup`], but prints to `console`.
@@ -94,10 +116,24 @@ pub async fn run_backup_on(
     args: &BackupArgs,
     console: &dyn ToolOutput,
 ) -> std::io::Result<u8> {
+    run_backup_until(io, args, &Shutdown::new(), console).await
+}
+
+async fn run_backup_until(
+    io: &Io,
+    args: &BackupArgs,
+    stop: &Shutdown,
+    console: &dyn ToolOutput,
+) -> std::io::Result<u8> {
     let target = match BackupTarget::open(io, &args.target, console).await {
         Ok(target) => target,
         Err(error) => return report_error(console, &error, ""),
     };
+    let mut options = BackupOptions::default();
+    (options.pace, options.keep) = (Pace { bytes_per_second: args.rate << 20 }, args.keep);
+    if args.follow {
+        return Box::pin(follow::run(io, args, &target, options, stop, console)).await;
+    }
     let mut meter = ProgressDisplay::new(io, console);
     if args.check {
         let inspected = backup::inspect_at(io, target.location(), &mut |it| meter.show(it)).await;
@@ -107,8 +143,7 @@ pub async fn run_backup_on(
             |it| print_inspection(console, args, &it),
         );
     }
-    let (warn, mut options) = (meter.printer(), BackupOptions::default());
-    (options.pace, options.keep) = (Pace { bytes_per_second: args.rate << 20 }, args.keep);
+    let warn = meter.printer();
     let done = async {
         let mut origin = RemoteSource::connect(io, &args.server, &warn).await?;
         backup::back_up_to(io, &mut origin, target.location(), options, &mut |it| meter.show(it))
@@ -124,17 +159,19 @@ pub async fn run_backup_on(
             writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new ({bytes})")?;
             Ok(0)
         }
-        Err(error @ BackupError::NoFrame { place, .. }) => {
-            let advice = format!(
-                "The server's log is corrupt at that position, or has been repaired since the last backup. If it is corrupt, stop \
-                 the server and run `sierradb repair <data directory> --bucket {}`, which shows what a repair would lose. Once \
-                 the server is repaired, back up into a new directory.",
-                place.bucket_id
-            );
-            report_error(console, &error, &advice)
-        }
-        Err(error) => report_error(console, &error, ""),
+        Err(error) => report_error(console, &error, &advice_for_run(&error)),
     }
+}
+
+/// Returns what to do after a backup run has failed, unless the error says that itself.
+fn advice_for_run(error: &BackupError) -> String {
+    let BackupError::NoFrame { place, .. } = error else { return String::new() };
+    format!(
+        "The server's log is corrupt at that position, or has been repaired since the last backup. If it is corrupt, stop \
+         the server and run `sierradb repair <data directory> --bucket {}`, which shows what a repair would lose. Once \
+         the server is repaired, back up into a new directory.",
+        place.bucket_id
+    )
 }
 
 /// Restores a backup into a new data directory. Returns the same exit codes as [`run_backup`].
@@ -163,7 +200,10 @@ pub async fn run_restore_on(
         Err(error) => return report_error(console, &error, ""),
     };
     let mut options = RestoreOptions::default();
-    (options.until_ms, options.accept_holes) = (args.until, args.accept_hole);
+    (options.until_ms, options.at, options.accept_holes) = (args.until, args.at, args.accept_hole);
+    if let Some(RestorePoint::TimeMs(time_ms)) = args.at {
+        writeln!(console.stderr(), "restoring the events up to {} (UTC)", format_time(time_ms))?;
+    }
     if let Some(until) = args.until.map(format_time) {
         writeln!(
             console.stderr(),
@@ -184,7 +224,27 @@ pub async fn run_restore_on(
     match restored {
         Ok(restored) => print_restore_summary(console, args, &restored).map(|()| 0),
         Err(error @ BackupError::TooEarly { first_ms }) => {
-            let advice = format!("The oldest snapshot was taken at {}.", format_time(first_ms));
+            let advice = format!(
+                "The oldest snapshot was taken at {}. Use --at to restore an earlier moment.",
+                format_time(first_ms)
+            );
+            report_error(console, &error, &advice)
+        }
+        Err(error @ BackupError::Point { cause, range }) => {
+            let further = match cause {
+                PointError::AfterEnd => {
+                    " Without --at, it restores everything that the backup has."
+                }
+                PointError::ContentDropped => " --until restores a snapshot without such events.",
+                _ => "",
+            };
+            report_error(console, &error, &format!("{}.{further}", describe_range(range)))
+        }
+        Err(error @ BackupError::Damaged { .. }) if args.at.is_some() && !has_begun => {
+            let advice = format!(
+                "`sierradb backup {} --check` says which moments can still be restored.",
+                args.target.display()
+            );
             report_error(console, &error, &advice)
         }
         // Suggest `--until` and `--accept-hole` only if copying has begun. Both options require a readable backup
@@ -206,7 +266,7 @@ fn print_inspection(
     args: &BackupArgs,
     inspection: &Inspection,
 ) -> std::io::Result<u8> {
-    let Inspection { good, trimmed_later, bad, corrupt, mark_error, .. } = inspection;
+    let Inspection { good, trimmed_later, bad, corrupt, mark_error, range, .. } = inspection;
     let mut out = console.stdout();
     for (moment, lacking) in good.iter().zip(trimmed_later) {
         write!(out, "{}, good", describe_snapshot(moment))?;
@@ -216,6 +276,7 @@ fn print_inspection(
         }
     }
     bad.iter().try_for_each(|it| writeln!(out, "{}, bad", describe_snapshot(it)))?;
+    writeln!(out, "{}", describe_range(*range))?;
     if corrupt.is_empty() {
         return writeln!(out, "sound: each of these snapshots can be restored").map(|()| 0);
     }
@@ -284,10 +345,22 @@ fn print_restore_summary(
             "{missing_events} events at the ends of their partitions are lost; their sequences and versions will be reused"
         )?;
     }
-    write!(out, "{} holds the snapshot {}", args.dir.display(), describe_snapshot(moment))?;
+    let what = if args.at.is_some() { "moment" } else { "snapshot" };
+    write!(out, "{} holds the {what} {}", args.dir.display(), describe_snapshot(moment))?;
     match lost_events {
         0 => writeln!(out)?,
         lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
+    }
+    match restored.closed_ms.map(format_time) {
+        _ if !restored.may_miss_events => {}
+        Some(time) => writeln!(
+            out,
+            "note: the backup is known to be complete only up to {time}. The database had no later event at that moment, unless a server's clock was behind."
+        )?,
+        None => writeln!(
+            out,
+            "note: the backup is known to be complete only up to the last event of each bucket. Appends that were in flight during its newest snapshot can be missing."
+        )?,
     }
     if restored.trimmed_later > 0 {
         writeln!(
@@ -369,4 +442,12 @@ fn report_error(
 
 fn describe_snapshot(moment: &Moment) -> String {
     format!("{}: {} events", format_time(moment.time_ms), HumanCount(moment.event_count()))
+}
+
+fn describe_range(range: Option<RestoreRange>) -> String {
+    let Some(RestoreRange { first_ms, last_ms }) = range else {
+        return "restore --at cannot restore any moment exactly".to_owned();
+    };
+    let (first, last) = (format_time(first_ms), format_time(last_ms));
+    format!("restore --at can restore any moment from {first} to {last}")
 }

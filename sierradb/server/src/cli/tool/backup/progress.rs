@@ -82,6 +82,7 @@ impl<'a> ProgressDisplay<'a> {
             Report::SpareCatalogUsed(fault) => format!(
                 "warning: {fault}; using its spare copy, which may lack the newest snapshots"
             ),
+            Report::Undeleted(cause) => format!("warning: {cause}"),
             Report::VersionsKept => {
                 "warning: this bucket has versioning enabled or suspended, so its old versions can keep erased and pruned content. \
                  Use a bucket that has never had versioning, or add a lifecycle rule that expires noncurrent versions. \
@@ -96,6 +97,11 @@ impl<'a> ProgressDisplay<'a> {
             _ => return,
         };
         self.printer()(&text);
+    }
+
+    /// Removes the bar.
+    pub(super) fn clear(&self) {
+        self.bar.finish_and_clear();
     }
 
     fn update(&mut self, reading: &StageProgress) {
@@ -115,7 +121,7 @@ impl<'a> ProgressDisplay<'a> {
 
 impl Drop for ProgressDisplay<'_> {
     fn drop(&mut self) {
-        self.bar.finish_and_clear();
+        self.clear();
     }
 }
 

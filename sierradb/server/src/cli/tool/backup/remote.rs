@@ -1,85 +1,207 @@
 //! Reads snapshots and log frames for a backup from a server, with `EBACKUP`.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use sierradb::backup::{BackupError, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
 use sierradb_io::Io;
-use sierradb_protocol::command::EBackup;
+use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
+use crate::base::config::split_address;
 use crate::cli::tool::ServerArgs;
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
-/// The pause before a request is sent again to a server that is down or has no majority.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The pause once every server has failed a request. A continuous backup loses this time, so it has the second value.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(500));
 
-/// A connection to the server being backed up, which reconnects after a failure. Reconnecting is safe, because the
-/// frame checksums would reveal that the server now has a different log.
+/// If there are several servers, a silent one is left after this time. It doubles with each timeout of a request.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A failure that lasts is printed this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A connection to one of the servers being backed up, which moves on to the next after a failure. That is safe, because
+/// the frame checksums would reveal that a server has a different log.
 pub(super) struct RemoteSource<'a> {
     io: &'a Io,
-    server: &'a ServerArgs,
+    /// The first one is in use.
+    servers: VecDeque<ServerArgs>,
     peer: Option<RespClient>,
+    /// Whether this is a continuous backup, which waits for a server however long that takes.
+    is_following: bool,
+    /// Whether the last `EBACKUP DONE` has failed, so that the warning is not repeated.
+    has_failed_to_record: bool,
     /// A callback that prints why a request is being retried.
     warn: &'a (dyn Fn(&str) + Sync),
 }
 
 impl<'a> RemoteSource<'a> {
+    /// Connects to the first of the servers that accepts the connection.
     pub(super) async fn connect(
         io: &'a Io,
-        server: &'a ServerArgs,
+        server: &ServerArgs,
         warn: &'a (dyn Fn(&str) + Sync),
     ) -> Result<Self, BackupError> {
-        let peer = Some(RespClient::connect(io, server).await.map_err(to_backup_error)?);
-        Ok(Self { io, server, peer, warn })
+        let mut source = Self { is_following: false, ..Self::following(io, server, warn)? };
+        let mut left = source.servers.len();
+        loop {
+            left -= 1;
+            match source.take_peer().await {
+                Ok(peer) => return Ok(Self { peer: Some(peer), ..source }),
+                Err(error) if left > 0 => warn(&format!("{error}; trying the next server")),
+                Err(error) => return Err(to_backup_error(error)),
+            }
+            source.servers.rotate_left(1);
+        }
     }
 
-    /// Sends a request and retries transient errors, for at most [`REPLY_TIMEOUT`] in total.
-    async fn request(&mut self, question: EBackup) -> Result<Value, RespError> {
-        let (io, mut last_error) = (self.io, None);
-        let attempts = async {
-            loop {
-                match self.request_once(question).await {
-                    Err(error) if is_retryable(&error) => {
-                        if last_error.is_none() {
-                            (self.warn)(&format!("{error}; retrying"));
-                        }
-                        last_error = Some(error);
-                        io.sleep(RETRY_PAUSE).await;
-                    }
-                    reply => return reply,
-                }
-            }
+    /// Creates the source of a continuous backup, which connects with its first request.
+    pub(super) fn following(
+        io: &'a Io,
+        server: &ServerArgs,
+        warn: &'a (dyn Fn(&str) + Sync),
+    ) -> Result<Self, BackupError> {
+        let with_address = |address: &str| {
+            match split_address(address.trim()) {
+            Some(_) => Ok(ServerArgs { server: Some(address.trim().to_owned()), ..server.clone() }),
+            None => Err(BackupError::Origin(
+                format!("'{address}' is not a server's address: write HOST:PORT, and put commas between several").into(),
+            )),
+        }
         };
-        let reply = io.timeout(REPLY_TIMEOUT, attempts).await;
+        let servers = server.address().split(',').map(with_address).collect::<Result<_, _>>()?;
+        Ok(Self { io, servers, peer: None, is_following: true, has_failed_to_record: false, warn })
+    }
+
+    /// Sends a request to one server after the other. It retries transient errors for [`REPLY_TIMEOUT`] in total, or in a
+    /// continuous backup for ever.
+    async fn request(&mut self, question: &AnyCommand) -> Result<Value, RespError> {
+        let (io, count, began) = (self.io, self.servers.len(), self.io.clock().now());
+        let mut timeout = if count > 1 { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
+        let (mut failures, mut refusals, mut warned_at) = (0, 0, None);
+        loop {
+            let left = REPLY_TIMEOUT.saturating_sub(io.clock().now().since(began));
+            let limit = if self.is_following { timeout } else { timeout.min(left) };
+            let error = match self.request_once(question, limit).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            // Every node reads from any replica, so another one would fail in the same way. And each attempt of a plain
+            // snapshot pauses appends on all nodes.
+            if let RespError::Refused { code, .. } = &error
+                && (*code == ErrorCode::ReadErr
+                    || (*code == ErrorCode::TryAgain && !self.is_following))
+            {
+                return Err(error);
+            }
+            (failures, refusals) =
+                (failures + 1, if error.is_transient() { 0 } else { refusals + 1 });
+            let pause = match failures % count {
+                0 if self.is_following => RETRY_PAUSES.1,
+                0 => RETRY_PAUSES.0,
+                _ => Duration::ZERO,
+            };
+            let now = io.clock().now();
+            if refusals == count
+                || (!self.is_following && now.since(began) + pause >= REPLY_TIMEOUT)
+            {
+                return Err(error);
+            }
+            if warned_at.is_none_or(|it| now.since(it) >= WARNING_INTERVAL) {
+                warned_at = Some(now);
+                (self.warn)(&format!("{error}; retrying"));
+            }
+            if error.is_timeout() {
+                timeout = (2 * timeout).min(REPLY_TIMEOUT);
+            }
+            self.peer = None;
+            self.servers.rotate_left(1);
+            io.sleep(pause).await;
+        }
+    }
+
+    async fn request_once(
+        &mut self,
+        question: &AnyCommand,
+        timeout: Duration,
+    ) -> Result<Value, RespError> {
+        let io = self.io;
+        let attempt = async {
+            let mut peer = self.take_peer().await?;
+            peer.queue_any(question);
+            let reply = peer.next_reply().await;
+            if matches!(reply, Ok(_) | Err(RespError::Refused { .. })) {
+                self.peer = Some(peer);
+            }
+            reply
+        };
+        let reply = io.timeout(timeout, attempt).await;
         reply.unwrap_or_else(|| {
-            let address = self.server.address().to_owned();
-            Err(last_error.unwrap_or(RespError::Timeout { address, timeout: REPLY_TIMEOUT }))
+            Err(RespError::Timeout { address: self.server().address().to_owned(), timeout })
         })
     }
 
-    async fn request_once(&mut self, question: EBackup) -> Result<Value, RespError> {
-        let mut peer = match self.peer.take() {
-            Some(peer) => peer,
-            None => RespClient::connect(self.io, self.server).await?,
-        };
-        let reply = peer.request(&Command::EBackup(question)).await;
-        if matches!(reply, Ok(_) | Err(RespError::Refused { code: ErrorCode::ReadErr, .. })) {
-            self.peer = Some(peer);
+    async fn take_peer(&mut self) -> Result<RespClient, RespError> {
+        match self.peer.take() {
+            Some(peer) => Ok(peer),
+            None => RespClient::connect(self.io, self.server()).await,
         }
-        reply
+    }
+
+    fn server(&self) -> &ServerArgs {
+        self.servers.front().expect("splitting a text gives at least one part")
     }
 }
 
 impl Origin for RemoteSource<'_> {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
-        decode_snapshot(&self.request(EBackup::Moment).await.map_err(to_backup_error)?)
-            .map_err(|_| unexpected_reply())
+        Ok(self.cut(CutKind::Snapshot).await?.moment)
+    }
+
+    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
+        let question = match kind {
+            CutKind::NoPause => AnyCommand::EBackupCut(EBackupCut::default()),
+            _ => AnyCommand::Base(Command::EBackup(EBackup::Moment)),
+        };
+        let reply = self.request(&question).await.map_err(to_backup_error)?;
+        decode_cut(&reply).map_err(|_| unexpected_reply())
+    }
+
+    async fn record_backup(&mut self, moment: &Moment) {
+        let mut done = EBackupDone::new(moment.database, moment.time_ms);
+        done.is_following = self.is_following;
+        // One attempt is enough for a continuous backup, and must not delay its next copy.
+        let question = AnyCommand::EBackupDone(done);
+        let recorded = match self.is_following {
+            true => self.request_once(&question, FAILOVER_TIMEOUT).await,
+            false => self.request(&question).await,
+        };
+        let cause = match recorded {
+            Ok(_) => {
+                self.has_failed_to_record = false;
+                return;
+            }
+            Err(error) if is_unsupported(&error) => return, // such a server has nothing to show
+            Err(error) if error.is_transient() && self.is_following => return,
+            Err(RespError::Refused { code: ErrorCode::NoPerm, .. }) => {
+                "the user lacks the permission; grant it with ACL SETUSER <user> +ebackup|done"
+                    .to_owned()
+            }
+            Err(error) => error.to_string(),
+        };
+        if !std::mem::replace(&mut self.has_failed_to_record, true) {
+            (self.warn)(&format!(
+                "warning: the backup works, but the server does not learn of it, so its alerts cannot watch it: {cause}"
+            ));
+        }
     }
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
         let LogPlace { bucket_id: bucket, segment, offset, index } = place;
-        let reply = match self.request(EBackup::Read { bucket, segment, offset, index }).await {
+        let question = Command::EBackup(EBackup::Read { bucket, segment, offset, index });
+        let reply = match self.request(&AnyCommand::Base(question)).await {
             Err(RespError::Refused { code: ErrorCode::ReadErr, text }) => {
                 // Strip the log position from the server's message, because `NoFrame` prints it too.
                 let named = BackupError::NoFrame { place, cause: String::new() }.to_string();
@@ -99,9 +221,13 @@ impl Origin for RemoteSource<'_> {
     }
 }
 
-fn decode_snapshot(reply: &Value) -> Result<Moment, ReplyError> {
+fn decode_cut(reply: &Value) -> Result<Cut, ReplyError> {
     let fields = Fields::of(reply)?;
-    Ok(Moment {
+    let closed = match (fields.get("closed_ns"), fields.get("closed_wall")) {
+        (Ok(time), Ok(wall)) => Some(Closed { time_ns: time.number()?, wall_ms: wall.number()? }),
+        _ => None,
+    };
+    let moment = Moment {
         database: fields.get("database")?.uuid()?,
         partition_count: fields.get("partition_count")?.number()?,
         segment_size_bytes: fields.get("segment_size_bytes")?.number()?,
@@ -113,7 +239,8 @@ fn decode_snapshot(reply: &Value) -> Result<Moment, ReplyError> {
             .iter()
             .map(Value::number)
             .collect::<Result<_, _>>()?,
-    })
+    };
+    Ok(Cut::new(moment, closed))
 }
 
 fn unexpected_reply() -> BackupError {
@@ -121,21 +248,19 @@ fn unexpected_reply() -> BackupError {
 }
 
 fn to_backup_error(error: RespError) -> BackupError {
-    BackupError::Origin(match &error {
-        RespError::Refused { code: ErrorCode::Err, text }
-            if text.starts_with("unknown command") =>
-        {
-            "the server's version does not support backups; upgrade the server first".into()
+    BackupError::Origin(match is_unsupported(&error) {
+        true => {
+            "the server's version does not support this kind of backup; upgrade the server first"
+                .into()
         }
-        _ => error.into(),
+        false => error.into(),
     })
 }
 
-fn is_retryable(error: &RespError) -> bool {
-    match error {
-        // Do not retry `TRYAGAIN`. It means that `EBACKUP` could not take a snapshot, and each further attempt would
-        // pause appends on all nodes.
-        RespError::Refused { code: ErrorCode::TryAgain, .. } => false,
-        error => error.is_transient() && !error.is_timeout(),
-    }
+/// Returns whether the server is too old for a request.
+fn is_unsupported(error: &RespError) -> bool {
+    let RespError::Refused { code: ErrorCode::Err, text } = error else { return false };
+    ["unknown command", "unknown subcommand", "wrong number of arguments"]
+        .iter()
+        .any(|it| text.starts_with(it))
 }

@@ -1,0 +1,311 @@
+//! Finds the event counts of any moment in a backup, and the range of the moments that can be restored exactly.
+//!
+//! Append times never fall within a log, so the transactions up to a moment are a prefix of each log. Together they are
+//! a prefix of the order of `EALL … ORDERED`. Notes are cut by the same rule, so trims, users and the positions of
+//! groups are those of that moment.
+//!
+//! A moment is exact unless the backup may lack an earlier transaction, or has dropped content that was visible then.
+
+use std::collections::VecDeque;
+
+use sierradb_protocol::{PartitionId, Position};
+
+use super::copy::CopyEnd;
+use super::error::BackupError;
+use super::files::{LogFiles, LogReader};
+use super::mirror::{Mirror, frames_after};
+use super::origin::{LogPlace, Moment};
+use super::report::{OnReport, Report};
+use super::trims::TrimReplay;
+use crate::base::removal::Removal;
+use crate::index::removed::frames::{has_feature_notes, has_notes, removals};
+use crate::segment::event_codec::append_time_ns;
+use crate::segment::file::ActiveSegment;
+use crate::segment::frame::{self, Frame};
+
+const NANOS_PER_MS: u64 = 1_000_000;
+
+/// A moment up to which a restore copies the events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestorePoint {
+    /// The end of this millisecond since the Unix epoch, by the append times of the transactions.
+    TimeMs(u64),
+    /// The end of the transaction that has the event with this position.
+    Position(Position),
+}
+
+/// The moments that a backup can restore exactly, in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestoreRange {
+    /// The first moment.
+    pub first_ms: u64,
+    /// The last moment, which is included.
+    pub last_ms: u64,
+}
+
+/// Why a [`RestorePoint`] cannot be restored exactly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum PointError {
+    #[error("the backup has no event at or before that moment")]
+    BeforeFirstEvent,
+    #[error("the backup is not complete up to that moment")]
+    AfterEnd,
+    #[error("the backup lacks the content of events that were trimmed after that moment")]
+    ContentDropped,
+    #[error("no event of the backup has that position")]
+    UnknownPosition,
+    #[error(
+        "an early release gave several transactions the append time of that position, and stored them in another order; \
+         use a time instead"
+    )]
+    SharedTime,
+}
+
+impl RestorePoint {
+    /// Returns the last position at which a restored transaction may begin.
+    fn limit(self) -> Position {
+        match self {
+            Self::Position(position) => position,
+            Self::TimeMs(time_ms) => Position {
+                time_ns: time_ms.saturating_mul(NANOS_PER_MS).saturating_add(NANOS_PER_MS - 1),
+                partition: PartitionId::new(u16::MAX),
+                sequence: u64::MAX,
+            },
+        }
+    }
+}
+
+/// A point in a backup that can be restored.
+pub(super) struct FoundPoint {
+    pub(super) moment: Moment,
+    /// The trims of each log at the point.
+    pub(super) trims: Vec<TrimReplay>,
+    /// Whether the backup has all transactions up to the point, whatever the clocks of the servers did.
+    pub(super) is_proven: bool,
+}
+
+/// The append times in a prefix of one log.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LogTimes {
+    first_event_ns: Option<u64>,
+    last_ns: u64,
+    /// The time of the last trim of events whose content the backup lacks.
+    content_from_ns: u64,
+    last_index: u64,
+    /// Whether corruption hides the rest of the log.
+    pub(super) is_cut_off: bool,
+}
+
+impl LogTimes {
+    /// Adds the next frame, which `trims` must not have seen yet. Frames after a gap are ignored.
+    pub(super) fn add(&mut self, log: &LogFiles<'_>, frame: &Frame, trims: &TrimReplay) {
+        self.is_cut_off |= frame.header.index != self.last_index + 1;
+        self.last_index = frame.header.index;
+        let Some(time_ns) = append_time_ns(frame).filter(|_| !self.is_cut_off) else { return };
+        self.last_ns = time_ns;
+        if !has_notes(frame, log.partition_count()) {
+            self.first_event_ns.get_or_insert(time_ns);
+        }
+        for removal in removals(frame, log.partition_count()) {
+            if matches!(removal, Removal::Trim(targets) if trims.lacks_visible(&targets)) {
+                self.content_from_ns = time_ns;
+            }
+        }
+    }
+}
+
+/// Returns the range of a backup whose logs were read to their ends, or `None` if it is empty.
+pub(super) fn restore_range(mirror: &Mirror<'_>, logs: &[LogTimes]) -> Option<RestoreRange> {
+    let first_ns = logs.iter().filter_map(|it| it.first_event_ns).min()?;
+    let first_ms = logs.iter().map(|it| it.content_from_ns).fold(first_ns, u64::max) / NANOS_PER_MS;
+    let mut last_ms = last_complete_ms(mirror, logs);
+    for log in logs.iter().filter(|it| it.is_cut_off) {
+        last_ms = last_ms.min((log.last_ns / NANOS_PER_MS).saturating_sub(1));
+    }
+    (first_ms <= last_ms).then_some(RestoreRange { first_ms, last_ms })
+}
+
+/// Returns the last millisecond of which the backup has all transactions. Without a closed time, that is an estimate.
+fn last_complete_ms(mirror: &Mirror<'_>, logs: &[LogTimes]) -> u64 {
+    let Some(closed) = mirror.catalog.closed else {
+        let snapshot_ms = mirror.catalog.snapshots().next_back().map_or(0, |it| it.time_ms);
+        return logs.iter().map(|it| it.last_ns / NANOS_PER_MS).fold(snapshot_ms, u64::max);
+    };
+    (closed.time_ns.saturating_add(1) / NANOS_PER_MS).saturating_sub(1).max(closed.wall_ms)
+}
+
+/// Reads each log up to `point`. Only a refusal, or content that is missing at the point, makes it read the rest.
+///
+/// # Errors
+/// Fails with [`BackupError::Point`] if the point cannot be restored exactly, and if the backup cannot be read.
+pub(super) async fn find_point(
+    mirror: &Mirror<'_>,
+    newest: &Moment,
+    point: RestorePoint,
+    on_report: OnReport<'_>,
+) -> Result<FoundPoint, BackupError> {
+    let (logs, limit) = (mirror.logs(), point.limit());
+    let bytes_before = |place: LogPlace| place.bytes_before(newest.segment_size_bytes);
+    let total_bytes = logs.iter().map(|log| bytes_before(log.end.position())).sum();
+    let (mut scans, mut prefixes, mut done_bytes) = (Vec::new(), Vec::new(), 0);
+    for log in &logs {
+        let on_read = &mut |place| {
+            on_report(Report::Verifying { bytes: done_bytes + bytes_before(place), total_bytes });
+        };
+        let mut scan = LogScan::new(log, newest);
+        let prefix = scan.read_prefix(limit, on_read).await;
+        prefixes.push(prefix.map_err(|error| log.attribute_error(mirror.dir, error))?);
+        scan.release_buffer();
+        scans.push(scan);
+        done_bytes += bytes_before(log.end.position());
+    }
+    let times = |scans: &[LogScan<'_>]| scans.iter().map(|it| it.times).collect::<Vec<_>>();
+    let is_proven = mirror.catalog.closed.is_some_and(|it| limit.time_ns <= it.time_ns)
+        || scans.iter().all(|it| it.times.last_ns > limit.time_ns);
+    let time_ms = limit.time_ns / NANOS_PER_MS;
+    let mut refusal = if !is_proven && time_ms > last_complete_ms(mirror, &times(&scans)) {
+        Some(PointError::AfterEnd)
+    } else if matches!(point, RestorePoint::Position(_)) && !prefixes.iter().any(|it| it.has_limit)
+    {
+        Some(PointError::UnknownPosition)
+    } else if !prefixes.iter().any(|it| it.has_events) {
+        Some(PointError::BeforeFirstEvent)
+    } else {
+        prefixes.iter().any(|it| it.is_incomplete).then_some(PointError::SharedTime)
+    };
+    // Content that no note of the backup trims was already missing in the source, which was restored without it.
+    for (scan, prefix) in scans.iter_mut().zip(&prefixes) {
+        if refusal.is_none() && prefix.trims.trimmed_later() > 0 {
+            scan.read_rest().await?;
+            let is_dropped = scan.times.content_from_ns > limit.time_ns || scan.times.is_cut_off;
+            refusal = is_dropped.then_some(PointError::ContentDropped);
+        }
+    }
+    if let Some(cause) = refusal {
+        for scan in &mut scans {
+            scan.read_rest().await?;
+        }
+        return Err(BackupError::Point { cause, range: restore_range(mirror, &times(&scans)) });
+    }
+    let trims: Vec<_> = prefixes.into_iter().map(|it| it.trims).collect();
+    let events = trims.iter().map(|it| it.events).collect();
+    Ok(FoundPoint { moment: Moment { time_ms, events, ..newest.clone() }, trims, is_proven })
+}
+
+/// The transactions of one log up to a position.
+#[derive(Default)]
+struct Prefix {
+    trims: TrimReplay,
+    /// Whether it has a transaction that is not a note.
+    has_events: bool,
+    /// Whether one of its events has that position.
+    has_limit: bool,
+    /// Whether a transaction from before that position follows the prefix.
+    is_incomplete: bool,
+}
+
+/// Reads one log frame by frame, up to the newest snapshot.
+struct LogScan<'a> {
+    reader: LogReader<'a>,
+    /// The end of the frames that were added to `times` and `trims`.
+    end: ActiveSegment,
+    buffer: VecDeque<Frame>,
+    times: LogTimes,
+    trims: TrimReplay,
+}
+
+impl<'a> LogScan<'a> {
+    fn new(log: &'a LogFiles<'a>, newest: &Moment) -> Self {
+        let (end, (buffer, times, trims)) =
+            (CopyEnd::empty(newest, log.bucket_id()).segment, Default::default());
+        Self { reader: log.reader(), end, buffer, times, trims }
+    }
+
+    /// Reads the transactions that begin at or before `limit`, and then up to the first one with a later time.
+    async fn read_prefix(
+        &mut self,
+        limit: Position,
+        on_read: &mut (dyn FnMut(LogPlace) + Send),
+    ) -> Result<Prefix, BackupError> {
+        let partition_count = self.reader.log.partition_count();
+        let (mut prefix, mut trims) = (Prefix::default(), None);
+        // A log can begin with the note of the key rule, which every event needs, even one that a slow clock has dated
+        // before it.
+        let mut is_at_start = true;
+        while let Some(frame) = self.next_frame(on_read).await? {
+            if let Some(time_ns) = append_time_ns(&frame) {
+                let (partition, sequences) = (frame.header.partition, frame.header.first_sequence);
+                let (partition, sequences) =
+                    (PartitionId::new(partition), sequences..frame.header.next_sequence());
+                let is_early = Position { time_ns, partition, sequence: sequences.start } <= limit;
+                let is_event = is_early && !has_notes(&frame, partition_count);
+                is_at_start &= has_feature_notes(&frame, partition_count);
+                if !is_early && !is_at_start {
+                    trims.get_or_insert_with(|| self.trims.clone());
+                }
+                prefix.is_incomplete |= is_early && trims.is_some();
+                prefix.has_events |= is_event;
+                prefix.has_limit |= is_event
+                    && (time_ns, partition) == (limit.time_ns, limit.partition)
+                    && sequences.contains(&limit.sequence);
+            }
+            self.add(&frame)?;
+            if trims.is_some() && self.times.last_ns > limit.time_ns {
+                break;
+            }
+        }
+        Ok(Prefix { trims: trims.unwrap_or_else(|| self.trims.clone()), ..prefix })
+    }
+
+    /// Reads the log to its end, or to its first corruption.
+    async fn read_rest(&mut self) -> Result<(), BackupError> {
+        while !self.times.is_cut_off {
+            let added = match self.next_frame(&mut |_| {}).await {
+                Ok(Some(frame)) => self.add(&frame),
+                Ok(None) => break,
+                Err(error) => Err(error),
+            };
+            match added {
+                Err(BackupError::NoFrame { .. }) => self.times.is_cut_off = true,
+                added => added?,
+            }
+        }
+        self.release_buffer();
+        Ok(())
+    }
+
+    /// Returns the frame after the last one that was added.
+    async fn next_frame(
+        &mut self,
+        on_read: &mut (dyn FnMut(LogPlace) + Send),
+    ) -> Result<Option<Frame>, BackupError> {
+        if self.trims.events >= self.reader.log.end.events {
+            return Ok(None);
+        }
+        if self.buffer.is_empty() {
+            on_read(LogPlace::end_of(&self.end));
+            let frames = frames_after(&mut self.reader, LogPlace::end_of(&self.end)).await?;
+            if frames.segment != self.end.header().number {
+                self.end = ActiveSegment::new(self.end.roll().next_header());
+            }
+            self.buffer.extend(frame::decode_all(&frames.bytes));
+        }
+        Ok(self.buffer.pop_front())
+    }
+
+    fn add(&mut self, frame: &Frame) -> Result<(), BackupError> {
+        let (log, place) = (self.reader.log, LogPlace::end_of(&self.end));
+        self.end.try_advance(&frame.header, place.offset).map_err(|it| place.no_frame_error(it))?;
+        self.times.add(log, frame, &self.trims);
+        self.trims.add(log, frame);
+        Ok(())
+    }
+
+    /// Frees the frames and the file, because the scans of all buckets exist at once.
+    fn release_buffer(&mut self) {
+        (self.reader, self.buffer) = (self.reader.log.reader(), VecDeque::new());
+    }
+}

@@ -1,0 +1,159 @@
+//! Runs `sierradb backup --follow`, and starts it again after every failure that can pass by itself.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sierradb::backup::{self, BackupError, BackupOptions, Report};
+use sierradb_io::{Io, Mono, Shutdown, TaskName};
+
+use super::progress::ProgressDisplay;
+use super::remote::RemoteSource;
+use super::target::BackupTarget;
+use super::{BackupArgs, advice_for_run, describe_snapshot, report_error};
+use crate::base::signals::Signals;
+use crate::cli::tool::ToolOutput;
+
+/// The pause after the first failure, which doubles up to the second value.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
+
+/// A failure that lasts is printed this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long the last copy may take after a signal. Then the tool exits without it.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns a token that the first stop signal cancels. A second signal ends the process.
+pub(super) fn stop_on_signal(io: &Io) -> Shutdown {
+    let stop = Shutdown::new();
+    let on_signal = stop.clone();
+    // Without the handlers, a signal ends the process at once, which does not harm the backup.
+    let watch = async move {
+        if let Ok(signals) = Signals::install() {
+            signals.watch(on_signal, Arc::default()).await;
+        }
+    };
+    io.spawner().spawn(TaskName { role: "signals", key: 0 }, Box::pin(watch));
+    stop
+}
+
+/// Follows the database until `stop` is cancelled or a permanent error occurs. Returns the exit code.
+pub(super) async fn run(
+    io: &Io,
+    args: &BackupArgs,
+    target: &BackupTarget<'_>,
+    options: BackupOptions,
+    stop: &Shutdown,
+    console: &dyn ToolOutput,
+) -> std::io::Result<u8> {
+    let too_late = async {
+        stop.cancelled().await;
+        io.sleep(STOP_TIMEOUT).await;
+    };
+    let mut newest = None;
+    let ended = tokio::select! {
+        biased; // prefer the complete result
+        ended = follow_with_retries(io, args, target, options, stop, console, &mut newest) => Some(ended),
+        () = too_late => None,
+    };
+    let (target, mut out) = (args.target.display(), console.stdout());
+    match (ended, newest) {
+        (Some(Err(error)), _) => return report_error(console, &error, &advice_for_run(&error)),
+        (Some(Ok(())), Some(newest)) => {
+            writeln!(out, "stopped; {target} holds the snapshot {}", describe_snapshot(&newest))?;
+        }
+        (None | Some(Ok(())), _) => writeln!(
+            console.stderr(),
+            "warning: stopped before the last copy was complete, so {target} can lack the newest events and erasures; the next run continues it"
+        )?,
+    }
+    Ok(0)
+}
+
+async fn follow_with_retries(
+    io: &Io,
+    args: &BackupArgs,
+    target: &BackupTarget<'_>,
+    options: BackupOptions,
+    stop: &Shutdown,
+    console: &dyn ToolOutput,
+    newest: &mut Option<backup::Moment>,
+) -> Result<(), BackupError> {
+    let mut meter = ProgressDisplay::new(io, console);
+    let warn = meter.printer();
+    let mut origin = RemoteSource::following(io, &args.server, &warn)?;
+    let (mut pause, mut warned_at) = (RETRY_PAUSES.0, None::<Mono>);
+    loop {
+        let mut has_snapshot = false;
+        let on_report = &mut |report| match report {
+            Report::Snapshot(ref moment) => {
+                console.on_report(&report);
+                if !std::mem::replace(&mut has_snapshot, true) {
+                    meter.clear();
+                    let (target, snapshot) = (args.target.display(), describe_snapshot(moment));
+                    // A closed stdout must not stop the backup.
+                    writeln!(console.stdout(), "{target} holds the snapshot {snapshot}; following")
+                        .unwrap_or_default();
+                }
+                *newest = Some(moment.clone());
+            }
+            // Routine work would fill the log.
+            Report::Copying(_)
+            | Report::Verifying { .. }
+            | Report::Erasing { .. }
+            | Report::Pruning { .. }
+            | Report::SnapshotsRemoved { .. }
+                if has_snapshot =>
+            {
+                console.on_report(&report);
+            }
+            report => meter.show(report),
+        };
+        let Err(error) =
+            backup::follow(io, &mut origin, target.location(), options, stop, on_report).await
+        else {
+            return Ok(());
+        };
+        // Until an attempt has written the catalog, a late write of the previous attempt looks like another run.
+        let is_superseded = has_snapshot && matches!(error, BackupError::Superseded { .. });
+        if is_superseded || is_permanent(&error, newest.is_some()) {
+            return Err(error);
+        }
+        if has_snapshot {
+            (pause, warned_at) = (RETRY_PAUSES.0, None);
+        }
+        let now = io.clock().now();
+        if warned_at.is_none_or(|it| now.since(it) >= WARNING_INTERVAL) {
+            warned_at = Some(now);
+            warn(
+                format!(
+                    "warning: the backup is interrupted, and retries: {error}\n{}",
+                    advice_for_run(&error)
+                )
+                .trim_end(),
+            );
+        }
+        io.sleep(pause).await;
+        pause = (2 * pause).min(RETRY_PAUSES.1);
+    }
+}
+
+/// Returns whether a retry is pointless. `has_worked` says whether any attempt has added a snapshot.
+fn is_permanent(error: &BackupError, has_worked: bool) -> bool {
+    match error {
+        BackupError::Damaged { .. }
+        | BackupError::Diverged { .. }
+        | BackupError::OtherDatabase { .. }
+        | BackupError::NotEmpty { .. }
+        | BackupError::InUse { .. }
+        | BackupError::Format { .. }
+        | BackupError::Unconditional { .. }
+        | BackupError::NotClosed => true,
+        // A wrong password or path is a mistake in the command at first, but later it is more likely a passing change.
+        BackupError::Origin(_)
+        | BackupError::Disk(_)
+        | BackupError::Open(_)
+        | BackupError::ConditionRefused { .. } => !has_worked,
+        _ => false,
+    }
+}
