@@ -1,4 +1,5 @@
 mod corruption;
+mod follow;
 mod interruptions;
 mod split;
 

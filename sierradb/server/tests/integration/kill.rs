@@ -5,6 +5,7 @@
 mod anywhere;
 mod cables;
 mod cluster;
+mod continuous;
 mod corrupt_replicas;
 mod disks;
 mod erasure;

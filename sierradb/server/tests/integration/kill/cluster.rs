@@ -117,6 +117,10 @@ impl Cluster {
         self.nodes[index].as_mut().unwrap()
     }
 
+    pub(crate) fn kill(&mut self, index: usize) {
+        self.nodes[index] = None;
+    }
+
     fn signal(&mut self, index: usize, name: &str) {
         self.process(index).signal(name);
     }

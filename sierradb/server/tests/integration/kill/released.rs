@@ -45,7 +45,7 @@ fn fixture(release: &str, name: &str) -> Vec<u8> {
     zstd::decode_all(std::fs::File::open(dir.join(name)).unwrap()).unwrap()
 }
 
-fn unpack(release: &str, name: &str, to: &Path) {
+pub(super) fn unpack(release: &str, name: &str, to: &Path) {
     tar::Archive::new(fixture(release, name).as_slice()).unpack(to).unwrap();
 }
 

@@ -6,19 +6,26 @@ mod provider;
 
 use std::io::Read;
 use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use self::provider::{Action, Provider, SECRET};
-use crate::process::{Outcome, Process, TestDir, command, run_at};
+use crate::process::{Outcome, Process, TestDir, command, run_at, until};
 use crate::resp::Fields;
 
 /// Runs a tool against the S3 server on `port`, with `variables` in addition to the endpoint and the keys.
 fn run_with(dir: &Path, port: u16, variables: &[(&str, &str)], line: &str) -> Outcome {
+    let outcome = Outcome::of(tool(dir, port, line).envs(variables.iter().copied()));
+    assert!(!outcome.text().contains("-secret"), "{}", outcome.text());
+    outcome
+}
+
+fn tool(dir: &Path, port: u16, line: &str) -> Command {
     let mut command = command(dir, &Vec::from_iter(line.split(' ')));
     command.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{port}"));
     command.envs([("AWS_ACCESS_KEY_ID", "saver"), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
-    let outcome = Outcome::of(command.envs(variables.iter().copied()));
-    assert!(!outcome.text().contains("-secret"), "{}", outcome.text());
-    outcome
+    command
 }
 
 /// A server with one event, and MinIO with a backup of it.
@@ -185,14 +192,61 @@ fn a_run_copies_and_deletes_all_it_can_before_it_fails_for_an_undeletable_object
     let gateway = shop.s3.gateway(move |head| {
         head.starts_with(&request).then(|| Action::error(403, "AccessDenied", ""))
     });
-    for len in [1_000, 10_000] {
-        shop.server.resp3().store(&format!("EAPPEND orders Placed PAYLOAD {}", "x".repeat(len)));
+    shop.server.resp3().store("EAPPEND other Named PAYLOAD Friederike");
+    for stream in ["person", "other"] {
+        shop.server.resp3().call(&format!("EERASE STREAM {stream}"));
         shop.back_up(gateway).exits(3).says(&locked).says("snapshot is complete, but 1 obsolete");
-        assert_eq!(shop.s3.pieces().len(), 2);
     }
-    shop.restore(gateway).exits(0).says(": 3 events");
+    shop.restore(gateway).exits(0).says(": 5 events");
     shop.back_up(shop.s3.port).exits(0);
     assert!(!shop.s3.pieces().contains(&locked));
+}
+
+#[test]
+fn a_continuous_backup_outlives_an_outage_of_s3_and_yields_to_another_run() {
+    let Some(shop) = Shop::start() else { return };
+    let is_down = Arc::new(AtomicBool::new(false));
+    let switch = Arc::clone(&is_down);
+    let gateway = shop.s3.gateway(move |_| {
+        switch.load(Ordering::Relaxed).then(|| Action::error(403, "AccessDenied", ""))
+    });
+    let line = format!("backup s3://backups/shop --follow --server {}", shop.server.addr);
+    let mut follower = Process::spawn(&mut tool(&shop.dir, gateway, &line));
+    follower.read_log_until("1 events; following");
+    is_down.store(true, Ordering::Relaxed);
+    shop.server.resp3().store("EAPPEND orders Placed");
+    follower.read_log_until("the backup is interrupted");
+    is_down.store(false, Ordering::Relaxed);
+    follower.read_log_until("2 events; following");
+
+    until(|| !shop.back_up(shop.s3.port).text().contains("another backup run"));
+    shop.server.resp3().store("EAPPEND orders Paid");
+    assert!(follower.exits(3).concat().contains("another backup run"));
+    shop.restore(shop.s3.port).exits(0).says(": 2 events");
+}
+
+#[test]
+fn a_run_downloads_no_large_piece_before_it_is_due_and_a_restore_downloads_each_once() {
+    let Some(shop) = Shop::start() else { return };
+    let downloads = Arc::new(Mutex::new(Vec::new()));
+    let list = Arc::clone(&downloads);
+    let gateway = shop.s3.gateway(move |head| {
+        if head.starts_with("GET") && head.contains(".seg ") && !head.contains("\nrange:") {
+            list.lock().unwrap().push(head.lines().next().unwrap().to_owned());
+        }
+        None
+    });
+    let mut client = shop.server.resp3();
+    for _ in 0..3 {
+        client.call_words(&[b"EAPPEND", b"orders", b"Placed", b"PAYLOAD", &vec![b'x'; 5 << 20]]);
+        shop.back_up(shop.s3.port).exits(0);
+    }
+    client.call("ETRIM orders BEFORE 1");
+    shop.back_up(gateway).exits(0);
+    assert_eq!(*downloads.lock().unwrap(), [""; 0]);
+
+    shop.restore(gateway).exits(0);
+    assert_eq!(downloads.lock().unwrap().len(), shop.s3.pieces().len());
 }
 
 #[test]

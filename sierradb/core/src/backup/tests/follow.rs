@@ -1,0 +1,103 @@
+use std::time::Duration;
+
+use sierradb_io::Shutdown;
+use sierradb_protocol::Position;
+
+use super::*;
+use crate::ReadRange;
+
+const MIRROR: &str = "/mirror";
+
+async fn restored_at(io: &Io, dir: &str, at: RestorePoint) -> Result<Restored, BackupError> {
+    let options = RestoreOptions { at: Some(at), ..RestoreOptions::default() };
+    restore_with(io, Path::new(MIRROR), Path::new(dir), options, &mut |_| {}).await
+}
+
+async fn positions(database: &Database) -> Vec<Position> {
+    let partition = PartitionId::new(0);
+    let events = database.read_timed(partition, ReadRange::from(0, 100)).await.unwrap();
+    let position = |(sequence, (time_ns, _))| Position { time_ns, partition, sequence };
+    (0..).zip(events).map(position).collect()
+}
+
+#[test]
+fn a_continuous_backup_has_each_event_within_seconds_and_the_last_ones_when_it_stops() {
+    run(11, |host| async move {
+        let (io, stop) = (host.boot(), Shutdown::new());
+        let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
+        let (database, location) = (database.unwrap(), Location::Directory(Path::new(MIRROR)));
+        let (mut origin, on_report) = (database.clone(), &mut |_| {});
+        let following =
+            follow(&io, &mut origin, location, BackupOptions::default(), &stop, on_report);
+        let writer = async {
+            for round in 0..4 {
+                append(&database, 5 * round..5 * round + 5).await;
+                io.sleep(Duration::from_secs(3)).await;
+                let events = restored(&io, &format!("/round{round}"), None).await.unwrap();
+                assert_eq!(events, 5 * round + 5);
+            }
+            append(&database, 20..22).await;
+            stop.cancel();
+        };
+        tokio::join!(biased; following, writer).0.unwrap();
+        assert_eq!(restored(&io, "/last", None).await.unwrap(), 22);
+        assert_eq!(run_into(&io, &database, MIRROR).await.unwrap().added.events, 0);
+    });
+}
+
+#[test]
+fn every_position_between_two_snapshots_can_be_restored() {
+    run(12, |host| async move {
+        let (io, database, _) = backed_up_database(&host).await;
+        for position in positions(&database).await {
+            let dir = format!("/at{}", position.sequence);
+            let restored = restored_at(&io, &dir, RestorePoint::Position(position)).await.unwrap();
+            assert_eq!(restored.moment.events, [position.sequence + 1, 0]);
+            assert!(!restored.may_miss_events);
+        }
+    });
+}
+
+#[test]
+fn a_moment_that_the_backup_lacks_is_refused_with_the_range_and_creates_nothing() {
+    run(13, |host| async move {
+        let (io, database, [_, newest]) = backed_up_database(&host).await;
+        io.sleep(Duration::from_secs(1)).await;
+        append(&database, 20..21).await;
+        let all = positions(&database).await;
+        let expected =
+            RestoreRange { first_ms: all[0].time_ns / 1_000_000, last_ms: newest.time_ms };
+        let inspection = inspect(&io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        assert_eq!(inspection.range, Some(expected));
+        for (at, why) in [
+            (RestorePoint::TimeMs(expected.first_ms - 1), PointError::BeforeFirstEvent),
+            (RestorePoint::TimeMs(expected.last_ms + 1), PointError::AfterEnd),
+            (RestorePoint::TimeMs(u64::MAX), PointError::AfterEnd),
+            (RestorePoint::Position(all[20]), PointError::AfterEnd),
+            (
+                RestorePoint::Position(Position { sequence: 4, ..all[3] }),
+                PointError::UnknownPosition,
+            ),
+        ] {
+            let error = restored_at(&io, "/new/data", at).await.unwrap_err();
+            let BackupError::Point { cause, range } = error else { panic!("{error}") };
+            assert_eq!((cause, range), (why, Some(expected)));
+            assert!(io.disk().list(Path::new("/new")).await.is_err());
+        }
+        let last = restored_at(&io, "/last", RestorePoint::TimeMs(expected.last_ms)).await.unwrap();
+        assert_eq!(last.moment.events, [20, 0]);
+    });
+}
+
+#[test]
+fn pruning_keeps_the_newest_snapshot_before_the_kept_time() {
+    run(14, |host| async move {
+        let (io, mut database, [_, second]) = backed_up_database(&host).await;
+        io.sleep(Duration::from_secs(90)).await;
+        let options = BackupOptions { keep: Some(Duration::from_secs(60)), ..Default::default() };
+        let location = Location::Directory(Path::new(MIRROR));
+        let third = back_up_to(&io, &mut database, location, options, &mut |_| {}).await.unwrap();
+        let kept = check(&io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        assert_eq!(kept, [second, third.moment]);
+    });
+}
