@@ -58,6 +58,7 @@ nav:
       - Monitor a server: operate/monitor.md
       - The web console: operate/console.md
       - Backup and restore: operate/backup.md
+      - Disaster recovery: operate/recovery.md
       - Back up to S3: operate/s3.md
       - Export and import events: operate/export.md
       - Run a cluster: operate/cluster.md

@@ -3,7 +3,7 @@
 //!
 //! | Key | Value |
 //! |---|---|
-//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), redacted events or compacted segments, which release 0.5.0 cannot restore; 3 in [object storage](super::objects::pieces) |
+//! | `format` | 1, or 2 if the mirror has [notes](crate::base::note), redacted events or compacted segments, which release 0.5.0 cannot restore; 3 or 4 in [object storage](super::objects::pieces) |
 //! | `database`, `partition_count`, `bucket_count`, `segment_size_bytes`, `max_transaction_bytes` | of the origin |
 //! | `bucket.<n>` | at the newest snapshot: segment, offset of the last frame, end offset, next log index, last term, chain, events |
 //! | `moment.<n>` | a snapshot: ms since 1970, then the events of each bucket; oldest first |

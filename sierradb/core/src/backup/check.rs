@@ -106,6 +106,9 @@ async fn verify_mirror(
         Some(objects) => objects.check_spare().await?,
         None => Catalog::check_spare(&io, dir).await?,
     });
+    if let Some(objects) = &mirror.objects {
+        inspection.corrupt.extend(objects.check_list().await?);
+    }
     let (logs, mut progress, mut total_bytes) = (mirror.logs(), Progress::default(), 0);
     for log in &logs {
         let lengths = log.list().await?.lengths;

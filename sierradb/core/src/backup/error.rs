@@ -37,7 +37,7 @@ pub enum BackupError {
     NoBackup { dir: PathBuf },
     #[error("the backup in {dir} is corrupt: {cause}", dir = dir.display())]
     Damaged { dir: PathBuf, cause: String },
-    #[error("the backup in {dir} has format {format}, but this version reads only formats 1 and 2 in a directory, and format 3 in S3; use the version and the kind of storage that it was written with", dir = dir.display())]
+    #[error("the backup in {dir} has format {format}, but this version reads only formats 1 and 2 in a directory, and formats 3 and 4 in S3; use the version and the kind of storage that it was written with", dir = dir.display())]
     Format { dir: PathBuf, format: String },
     #[error("{dir} is a backup of another database, or of this one before it was restored; back up into a new directory", dir = dir.display())]
     OtherDatabase { dir: PathBuf },

@@ -183,6 +183,7 @@ impl<O: Origin> BackupRun<'_, O> {
                 self.reverify_old(&self.catalog.log_ends(), &now, None).await?;
                 if let Some(objects) = self.objects.clone() {
                     self.while_following(objects.delete_orphans()).await??;
+                    self.repair_piece_list().await?;
                 }
             }
             if let Some(keep) = self.keep
@@ -246,6 +247,9 @@ impl<O: Origin> BackupRun<'_, O> {
     /// Like [`Self::save_with_spare`] for object storage, but it lists nothing, and deletes beside the copy.
     pub(super) async fn sweep_beside_copy(&mut self) -> Result<(), BackupError> {
         let Some(objects) = self.objects.clone() else { return Ok(()) };
+        let logs = self.catalog.logs.clone();
+        let size = logs.first().map_or(0, |it| it.segment.header().segment_size_bytes);
+        self.while_following(objects.update_list(&logs, size)).await??;
         objects.store_both_catalogs(&self.catalog).await?;
         let replaced = objects.take_replaced();
         self.while_following(objects.delete_all(replaced)).await?;

@@ -5,7 +5,7 @@
 //! and deletes the old ones afterwards. A piece fits into memory and into one request, so no event is ever left in a
 //! scratch file or in an unfinished multipart upload, where an erasure could miss it.
 //!
-//! `pieces` defines the names and the list, `commit` reads and writes the catalog, `reader` presents a segment as a
+//! `pieces` defines the names, `piece_list` keeps a large catalog small, `commit` reads and writes the catalog, `reader` presents a segment as a
 //! file, `spool` keeps the downloads of a restore, and `writer` uploads.
 //!
 //! # Invariants
@@ -15,6 +15,7 @@
 //! - A run never deletes a piece of a later run.
 
 mod commit;
+mod piece_list;
 pub(super) mod pieces;
 mod reader;
 mod spool;

@@ -217,6 +217,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
             Some(objects) => objects.begin_epoch(&self.catalog).await?,
             None => self.save_catalog().await?,
         }
+        self.repair_piece_list().await?;
         self.repair_suspects().await?;
         if let Some(keep) = self.keep {
             self.prepare_pruning(moment, keep).await?;

@@ -67,6 +67,16 @@ impl<O: Origin> BackupRun<'_, O> {
         self.verify_all(jobs).await
     }
 
+    /// In object storage, verifies the piece list, and replaces it if a copy is corrupt.
+    pub(super) async fn repair_piece_list(&mut self) -> Result<(), BackupError> {
+        let Some(objects) = self.objects.clone() else { return Ok(()) };
+        if let Some(fault) = self.while_following(objects.repair_list()).await?? {
+            self.save_with_spare().await?;
+            (self.on_report)(Report::Repaired(fault));
+        }
+        Ok(())
+    }
+
     /// Verifies one segment of `log`, and repairs it if it is corrupt.
     pub(super) async fn verify_segment(
         &mut self,

@@ -479,6 +479,9 @@ pub(crate) const MERGE_DOWNLOAD_BYTES: u64 = 2 << 20;
 /// A continuous backup keeps this much of its small pieces in memory. It downloads the others to merge them.
 pub(crate) const SMALL_PIECE_CACHE_BYTES: usize = 64 << 20;
 
+/// Once a catalog has this many pieces of full segments, a continuous backup moves them into a piece list.
+pub(crate) const CATALOG_PIECES: u64 = 256;
+
 /// A continuous backup retries this many failed deletions. It leaves further objects to its next start.
 pub(crate) const RETRIED_DELETIONS: usize = 10_000;
 

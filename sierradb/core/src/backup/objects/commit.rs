@@ -6,16 +6,17 @@ use std::time::Duration;
 use sierradb_io::{Precondition, mutant};
 
 use super::ObjectMirror;
-use super::pieces::{BUCKETS, Pieces, parse_epoch};
+use super::pieces::{BUCKETS, ListName, Pieces, parse_epoch};
 use crate::backup::catalog::{Catalog, INVALID, SPARE_NAME};
 use crate::backup::error::BackupError;
 use crate::backup::report::{Corruption, OnReport, Report};
-use crate::base::limits::{RETRIED_DELETIONS, SPARE_CATALOG_ATTEMPTS};
+use crate::base::limits::{PIECE_RELOADS, RETRIED_DELETIONS, SPARE_CATALOG_ATTEMPTS};
 use crate::base::text_file;
 use crate::directory::data_dir::{CATALOG_NAME, is_system_entry};
 
 /// No release reads this format from a directory, so a copy of the objects is refused instead of misread.
 const FORMAT: &str = "3";
+const FORMAT_WITH_LIST: &str = "4";
 
 /// The object on which a run tests that the store enforces preconditions.
 const TEST_NAME: &str = "write-test";
@@ -45,8 +46,11 @@ impl ObjectMirror {
             return Ok(StoredCatalog { tag: None, catalog: Ok(None), pieces: None });
         };
         let fields = text_file::decode(&object.bytes).map_err(|it| it.to_string());
-        if let Some(format) =
-            fields.as_ref().ok().and_then(|it| it.get("format")).filter(|it| **it != FORMAT)
+        if let Some(format) = fields
+            .as_ref()
+            .ok()
+            .and_then(|it| it.get("format"))
+            .filter(|it| ![FORMAT, FORMAT_WITH_LIST].contains(it))
         {
             let format = (*format).to_owned();
             return Err(BackupError::Format { dir: self.url.clone(), format });
@@ -59,13 +63,38 @@ impl ObjectMirror {
         Ok(StoredCatalog { tag: Some(object.tag), catalog, pieces })
     }
 
+    /// Like [`Self::fetch_catalog`], but also downloads the piece list.
+    async fn fetch_with_list(&self, name: &str) -> Result<StoredCatalog, BackupError> {
+        let mut stored = self.fetch_catalog(name).await?;
+        for _ in 0..PIECE_RELOADS {
+            let Some(pieces) = &mut stored.pieces else { return Ok(stored) };
+            if self.resolve_list(pieces).await? {
+                return Ok(stored);
+            }
+            // A running backup may have replaced the list.
+            let again = self.fetch_catalog(name).await?;
+            if again.tag == stored.tag {
+                break;
+            }
+            stored = again;
+        }
+        let cause = "both copies of its list of objects are missing or corrupt".to_owned();
+        Ok(StoredCatalog { catalog: Err(cause), pieces: None, ..stored })
+    }
+
+    /// Returns whether the stored catalog names this piece list.
+    pub(super) async fn is_list_named(&self, name: ListName) -> Result<bool, BackupError> {
+        let stored = self.fetch_catalog(CATALOG_NAME).await?.pieces;
+        Ok(stored.is_none_or(|it| it.list.is_some_and(|list| list.name == name)))
+    }
+
     /// Like [`Catalog::load`]. The mirror then has the pieces of that catalog.
     pub(in crate::backup) async fn load_catalog(&self) -> Result<Option<Catalog>, BackupError> {
-        let main = self.fetch_catalog(CATALOG_NAME).await?;
+        let main = self.fetch_with_list(CATALOG_NAME).await?;
         let (catalog, pieces) = match main.catalog {
             Ok(Some(catalog)) => (Some(catalog), main.pieces),
             unusable => {
-                let spare = self.fetch_catalog(SPARE_NAME).await?;
+                let spare = self.fetch_with_list(SPARE_NAME).await?;
                 (Catalog::from_spare(&self.url, unusable.err(), spare.catalog)?, spare.pieces)
             }
         };
@@ -239,7 +268,7 @@ impl ObjectMirror {
         self.wait_for_uploads().await;
         let mut unlisted = std::mem::take(&mut self.state().uploaded);
         for name in [CATALOG_NAME, SPARE_NAME] {
-            let Some(pieces) = self.fetch_catalog(name).await?.pieces else { return Ok(()) };
+            let Some(pieces) = self.fetch_with_list(name).await?.pieces else { return Ok(()) };
             unlisted = &unlisted - &pieces.keys();
         }
         self.delete_all(unlisted).await;
@@ -254,7 +283,8 @@ impl ObjectMirror {
         catalog: &Catalog,
     ) -> Result<Option<String>, BackupError> {
         let pieces = self.state().pieces.to_text();
-        let (text, write) = (catalog.to_text_as(FORMAT), self.random_u64());
+        let format = if self.state().pieces.list.is_some() { FORMAT_WITH_LIST } else { FORMAT };
+        let (text, write) = (catalog.to_text_as(format), self.random_u64());
         let bytes = text_file::encode(&format!("{text}write = {write}\n{pieces}"));
         let mut sent = tag.clone();
         let expected = tag.as_deref().map(unquote_etag);

@@ -33,8 +33,9 @@ impl Ordered {
 fn read_ordered(addr: SocketAddr) -> Vec<Ordered> {
     let (mut client, mut cursor, mut all) = (Client::connect(addr).resp3(), "0".to_owned(), vec![]);
     loop {
-        let page = client
-            .call(&format!("EALL {cursor} ORDERED COUNT 1000 FIELDS 3 position transaction_id payload"));
+        let page = client.call(&format!(
+            "EALL {cursor} ORDERED COUNT 1000 FIELDS 3 position transaction_id payload"
+        ));
         let rows = page.list("events");
         if rows.is_empty() {
             return all;
@@ -55,8 +56,14 @@ fn restores_prefixes(dir: &Path, all: &[Ordered], count: u64) {
     for number in 0..count {
         let event = random.pick(all).unwrap();
         let (at, last) = match number % 2 {
-            0 => (event.position.clone(), all.iter().rfind(|it| it.transaction_id == event.transaction_id)),
-            _ => (event.time_ms().to_string(), all.iter().rfind(|it| it.time_ms() == event.time_ms())),
+            0 => (
+                event.position.clone(),
+                all.iter().rfind(|it| it.transaction_id == event.transaction_id),
+            ),
+            _ => (
+                event.time_ms().to_string(),
+                all.iter().rfind(|it| it.time_ms() == event.time_ms()),
+            ),
         };
         let buckets = if number % 3 == 0 { "4" } else { "2" };
         run(dir, &format!("restore backup at{number}/data --at {at} --buckets {buckets}"))
