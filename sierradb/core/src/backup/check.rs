@@ -120,7 +120,7 @@ async fn verify_mirror(
     let moments: Vec<_> = mirror.catalog.snapshots().collect();
     let has_trims = mirror.catalog.needs.removals.contains(Feature::Trim);
     let (mut good_events, mut trimmed_later) = (Vec::new(), vec![0; moments.len()]);
-    let mut times = vec![LogTimes::default(); logs.len()];
+    let mut times: Vec<_> = logs.iter().map(|log| LogTimes::new(&mirror, log)).collect();
     for ((bucket, log), times) in logs.iter().enumerate().zip(&mut times) {
         let ends: Vec<u64> =
             moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
@@ -147,6 +147,7 @@ async fn verify_mirror(
         };
         let good = verify_log(log, &mut inspection, on_read).await?;
         times.is_cut_off |= good < log.end.events;
+        times.finish(&trims);
         good_events.push(good);
     }
     inspection.range = restore_range(&mirror, &times);

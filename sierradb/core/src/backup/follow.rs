@@ -31,6 +31,9 @@ use crate::index::removed::EventSet;
 /// The time between two cuts. A crash of the source loses this much, plus the time of one copy.
 const CUT_MS: u64 = 2_000;
 
+/// A cut is abandoned after this time, so that work which needs no source goes on during its outage.
+const CUT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The time between two writes of the catalog while the source is idle, and between two deletions of replaced pieces.
 const IDLE_MS: u64 = 30_000;
 
@@ -264,13 +267,18 @@ impl<O: Origin> BackupRun<'_, O> {
         self.following.iter_mut().for_each(|it| it.is_spare_outdated = is_outdated);
     }
 
-    /// Adds a snapshot if the origin has anything new, and returns its cut.
+    /// Adds a snapshot if the origin has anything new, and returns its cut unless the origin is unavailable.
     async fn copy_next_cut(&mut self) -> Result<Option<Moment>, BackupError> {
         let io = self.io;
         let Some(following) = self.begun() else { return Ok(None) };
         let is_last = following.stop.is_cancelled();
         following.cut.restart(io);
-        let cut = self.origin.inner.cut(CutKind::NoPause).await?;
+        let Some(cut) = io.timeout(CUT_TIMEOUT, self.origin.inner.cut(CutKind::NoPause)).await
+        else {
+            self.following.iter_mut().for_each(|it| it.cut.restart(io));
+            return Ok(None);
+        };
+        let cut = cut?;
         self.require_continuation(&cut)?;
         let before = self.catalog.logs.clone();
         self.postpone_save();

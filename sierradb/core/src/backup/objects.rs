@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use sierradb_io::{DiskError, DiskErrorKind, DiskOp, Io, ObjectError, Objects, Precondition};
 
 use self::pieces::{Piece, Pieces, SegmentId, bucket_folder};
@@ -34,6 +35,7 @@ pub(super) use self::writer::PieceWriter;
 use super::error::BackupError;
 use super::files::SegmentListing;
 use super::report::Corruption;
+use crate::base::limits::{PIECE_DELETIONS, RETRIED_DELETIONS};
 
 /// Once failed deletions have taken this long, a run leaves all further deletions to the next run.
 const FAILED_DELETIONS_TIME: Duration = Duration::from_secs(60);
@@ -206,9 +208,15 @@ impl ObjectMirror {
 
     /// Deletes objects that no catalog lists.
     pub(super) async fn delete_all(&self, keys: BTreeSet<String>) {
-        for key in keys {
-            self.delete(key).await;
-        }
+        stream::iter(keys).for_each_concurrent(PIECE_DELETIONS, |key| self.delete(key)).await;
+    }
+
+    /// Makes the next deletion of replaced pieces try those again that have failed.
+    pub(super) fn retry_deletions(&self) {
+        let state = &mut *self.state();
+        let failed = std::mem::take(&mut state.undeleted);
+        state.uploaded.extend(failed.into_keys().take(RETRIED_DELETIONS));
+        state.failed_deletions_time = Duration::ZERO;
     }
 
     /// Fails if this run has left an object that it should have deleted.

@@ -18,7 +18,8 @@ use super::origin::{LogPlace, Moment};
 use super::report::{OnReport, Report};
 use super::trims::TrimReplay;
 use crate::base::removal::Removal;
-use crate::index::removed::frames::{has_feature_notes, has_notes, removals};
+use crate::index::removed::EventSet;
+use crate::index::removed::frames::{compacted_sequences, has_feature_notes, has_notes, removals};
 use crate::segment::event_codec::append_time_ns;
 use crate::segment::file::ActiveSegment;
 use crate::segment::frame::{self, Frame};
@@ -88,18 +89,37 @@ pub(super) struct FoundPoint {
 }
 
 /// The append times in a prefix of one log.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct LogTimes {
     first_event_ns: Option<u64>,
     last_ns: u64,
     /// The time of the last trim of events whose content the backup lacks.
     content_from_ns: u64,
+    /// The number of events that were copied before the newest snapshot was taken.
+    earlier_events: u64,
+    /// The later events that lack their content. The note that has trimmed them can be newer than the backup.
+    recently_dropped: EventSet,
     last_index: u64,
     /// Whether corruption hides the rest of the log.
     pub(super) is_cut_off: bool,
 }
 
 impl LogTimes {
+    pub(super) fn new(mirror: &Mirror<'_>, log: &LogFiles<'_>) -> Self {
+        let previous = mirror.catalog.snapshots().nth_back(1);
+        let events = previous.and_then(|it| it.events.get(usize::from(log.bucket_id())).copied());
+        Self { earlier_events: events.unwrap_or(0), ..Self::default() }
+    }
+
+    /// Ends the log, whose `trims` are complete. Older content that no note trims was already missing in the source,
+    /// because that was restored without it.
+    pub(super) fn finish(&mut self, trims: &TrimReplay) {
+        self.recently_dropped.subtract(&trims.state.collect_events(|it| it.trimmed.clone()));
+        if !self.recently_dropped.is_empty() {
+            self.content_from_ns = u64::MAX;
+        }
+    }
+
     /// Adds the next frame, which `trims` must not have seen yet. Frames after a gap are ignored.
     pub(super) fn add(&mut self, log: &LogFiles<'_>, frame: &Frame, trims: &TrimReplay) {
         self.is_cut_off |= frame.header.index != self.last_index + 1;
@@ -108,6 +128,10 @@ impl LogTimes {
         self.last_ns = time_ns;
         if !has_notes(frame, log.partition_count()) {
             self.first_event_ns.get_or_insert(time_ns);
+        }
+        if trims.events >= self.earlier_events {
+            let partition = frame.header.partition;
+            compacted_sequences(frame).for_each(|it| self.recently_dropped.insert(partition, it));
         }
         for removal in removals(frame, log.partition_count()) {
             if matches!(removal, Removal::Trim(targets) if trims.lacks_visible(&targets)) {
@@ -155,14 +179,14 @@ pub(super) async fn find_point(
         let on_read = &mut |place| {
             on_report(Report::Verifying { bytes: done_bytes + bytes_before(place), total_bytes });
         };
-        let mut scan = LogScan::new(log, newest);
+        let mut scan = LogScan::new(log, newest, LogTimes::new(mirror, log));
         let prefix = scan.read_prefix(limit, on_read).await;
         prefixes.push(prefix.map_err(|error| log.attribute_error(mirror.dir, error))?);
         scan.release_buffer();
         scans.push(scan);
         done_bytes += bytes_before(log.end.position());
     }
-    let times = |scans: &[LogScan<'_>]| scans.iter().map(|it| it.times).collect::<Vec<_>>();
+    let times = |scans: &[LogScan<'_>]| scans.iter().map(|it| it.times.clone()).collect::<Vec<_>>();
     let is_proven = mirror.catalog.closed.is_some_and(|it| limit.time_ns <= it.time_ns)
         || scans.iter().all(|it| it.times.last_ns > limit.time_ns);
     let time_ms = limit.time_ns / NANOS_PER_MS;
@@ -176,7 +200,6 @@ pub(super) async fn find_point(
     } else {
         prefixes.iter().any(|it| it.is_incomplete).then_some(PointError::SharedTime)
     };
-    // Content that no note of the backup trims was already missing in the source, which was restored without it.
     for (scan, prefix) in scans.iter_mut().zip(&prefixes) {
         if refusal.is_none() && prefix.trims.trimmed_later() > 0 {
             scan.read_rest().await?;
@@ -218,8 +241,8 @@ struct LogScan<'a> {
 }
 
 impl<'a> LogScan<'a> {
-    fn new(log: &'a LogFiles<'a>, newest: &Moment) -> Self {
-        let (end, (buffer, times, trims)) =
+    fn new(log: &'a LogFiles<'a>, newest: &Moment, times: LogTimes) -> Self {
+        let (end, (buffer, trims)) =
             (CopyEnd::empty(newest, log.bucket_id()).segment, Default::default());
         Self { reader: log.reader(), end, buffer, times, trims }
     }
@@ -273,6 +296,7 @@ impl<'a> LogScan<'a> {
                 added => added?,
             }
         }
+        self.times.finish(&self.trims);
         self.release_buffer();
         Ok(())
     }

@@ -161,9 +161,11 @@ pub(super) async fn run_backup(
     if run.has_stopped() {
         // Leave no erased content, no outdated spare catalog, and no pieces that merges have replaced.
         run.following = None;
+        run.objects.iter().for_each(|it| it.retry_deletions());
         let ended = Box::pin(async {
             run.apply_erasures().await?;
-            run.save_with_spare().await
+            run.save_with_spare().await?;
+            run.objects.as_deref().map_or(Ok(()), ObjectMirror::require_deleted)
         });
         ended.await.map_err(|it| resolve_error(run.objects.as_deref(), it))?;
         return Ok(BackedUp { moment, added: Progress::default() });

@@ -467,6 +467,9 @@ pub(crate) const OBJECTS_SAVE_INTERVAL_MS: u64 = 10_000;
 /// The number of pieces that a backup uploads at once. The copy waits for the oldest one.
 pub(crate) const PIECE_UPLOADS: usize = 3;
 
+/// The number of objects that a backup deletes at once. It must keep up with the uploads of all buckets.
+pub(crate) const PIECE_DELETIONS: usize = 16;
+
 /// The number of buckets whose small uploads may be in flight while a backup copies the next one.
 pub(crate) const SMALL_UPLOADS: usize = 8;
 

@@ -1,7 +1,6 @@
 //! Reads and writes the catalog of a mirror in object storage, and deletes the pieces that it no longer lists.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use sierradb_io::{Precondition, mutant};
 
@@ -10,7 +9,7 @@ use super::pieces::{BUCKETS, ListName, Pieces, parse_epoch};
 use crate::backup::catalog::{Catalog, INVALID, SPARE_NAME};
 use crate::backup::error::BackupError;
 use crate::backup::report::{Corruption, OnReport, Report};
-use crate::base::limits::{PIECE_RELOADS, RETRIED_DELETIONS, SPARE_CATALOG_ATTEMPTS};
+use crate::base::limits::{PIECE_RELOADS, SPARE_CATALOG_ATTEMPTS};
 use crate::base::text_file;
 use crate::directory::data_dir::{CATALOG_NAME, is_system_entry};
 
@@ -218,6 +217,7 @@ impl ObjectMirror {
     async fn delete_unlisted(&self) -> Result<(), BackupError> {
         let (listed, epoch) = (self.state().pieces.keys(), self.state().pieces.epoch);
         let swept = std::mem::replace(&mut self.state().swept, listed.clone());
+        let mut obsolete = BTreeSet::new();
         for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
             let is_known = swept.contains(&key) || self.state().uploaded.contains(&key);
             let is_obsolete = match parse_epoch(&key) {
@@ -225,21 +225,21 @@ impl ObjectMirror {
                 Some(_) | None => is_known,
             };
             if is_obsolete && !listed.contains(&key) {
-                self.delete(key).await;
+                obsolete.insert(key);
             }
         }
+        self.delete_all(obsolete).await;
         Ok(())
     }
 
     /// Returns the keys that both catalogs have dropped since the last deletions, and those whose deletion has failed.
     /// Both catalogs must have the current pieces.
     pub(in crate::backup) fn take_replaced(&self) -> BTreeSet<String> {
+        self.retry_deletions();
         let state = &mut *self.state();
         let mut replaced = std::mem::replace(&mut state.swept, state.pieces.keys());
         replaced.append(&mut state.uploaded);
-        replaced.extend(std::mem::take(&mut state.undeleted).into_keys().take(RETRIED_DELETIONS));
         replaced.retain(|key| !state.swept.contains(key));
-        state.failed_deletions_time = Duration::ZERO;
         if let Some(small) = &mut state.small_pieces {
             // Only the small pieces at the end of a log can still be merged.
             let last: BTreeMap<_, _> =
@@ -308,9 +308,15 @@ impl ObjectMirror {
     }
 
     /// Returns whether another run has written the catalog since this one read or wrote it.
-    pub(super) async fn is_superseded(&self) -> Result<bool, BackupError> {
+    async fn is_superseded(&self) -> Result<bool, BackupError> {
         let tag = self.objects.get(CATALOG_NAME, None).await?.map(|it| it.tag);
         Ok(tag.as_deref().map(unquote_etag) != self.state().tag.as_deref().map(unquote_etag))
+    }
+
+    /// Like [`Self::is_superseded`], but not misled by a write of this run that is in flight.
+    pub(super) async fn has_other_epoch(&self) -> Result<bool, BackupError> {
+        let stored = self.fetch_catalog(CATALOG_NAME).await?.pieces;
+        Ok(stored.is_none_or(|it| it.epoch != self.state().pieces.epoch))
     }
 
     pub(super) fn superseded_error(&self) -> BackupError {

@@ -83,7 +83,7 @@ impl ObjectMirror {
 
     async fn is_replaced(&self, segment: SegmentId, piece: Piece) -> Result<bool, BackupError> {
         if self.state().is_writing {
-            return self.is_superseded().await;
+            return self.has_other_epoch().await;
         }
         self.load_catalog().await?;
         Ok(!self.pieces_of(segment).contains(&piece))

@@ -211,6 +211,7 @@ fn a_continuous_backup_outlives_an_outage_of_s3_and_yields_to_another_run() {
         switch.load(Ordering::Relaxed).then(|| Action::error(403, "AccessDenied", ""))
     });
     let line = format!("backup s3://backups/shop --follow --server {}", shop.server.addr);
+    run_with(&shop.dir, gateway, &[("AWS_SECRET_ACCESS_KEY", "wrong-secret")], &line).exits(3);
     let mut follower = Process::spawn(&mut tool(&shop.dir, gateway, &line));
     follower.read_log_until("1 events; following");
     is_down.store(true, Ordering::Relaxed);

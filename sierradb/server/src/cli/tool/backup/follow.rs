@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb::backup::{self, BackupError, BackupOptions, Report};
-use sierradb_io::{Io, Mono, Shutdown, TaskName};
+use sierradb_io::{Io, Mono, ObjectError, Shutdown, TaskName};
 
 use super::progress::ProgressDisplay;
 use super::remote::RemoteSource;
@@ -83,12 +83,14 @@ async fn follow_with_retries(
     let warn = meter.printer();
     let mut origin = RemoteSource::following(io, &args.server, &warn)?;
     let (mut pause, mut warned_at) = (RETRY_PAUSES.0, None::<Mono>);
+    let (mut was_superseded, mut is_announced) = (false, false);
     loop {
-        let mut has_snapshot = false;
+        let (mut has_snapshot, began) = (false, io.clock().now());
         let on_report = &mut |report| match report {
             Report::Snapshot(ref moment) => {
                 console.on_report(&report);
-                if !std::mem::replace(&mut has_snapshot, true) {
+                has_snapshot = true;
+                if !std::mem::replace(&mut is_announced, true) {
                     meter.clear();
                     let (target, snapshot) = (args.target.display(), describe_snapshot(moment));
                     // A closed stdout must not stop the backup.
@@ -114,17 +116,21 @@ async fn follow_with_retries(
         else {
             return Ok(());
         };
-        // Until an attempt has written the catalog, a late write of the previous attempt looks like another run.
-        let is_superseded = has_snapshot && matches!(error, BackupError::Superseded { .. });
-        if is_superseded || is_permanent(&error, newest.is_some()) {
+        // Before an attempt's first snapshot, a late write of the previous attempt can look like another run, but only once.
+        let is_superseded = matches!(error, BackupError::Superseded { .. });
+        if (is_superseded && (has_snapshot || was_superseded))
+            || is_permanent(&error, newest.is_some())
+        {
             return Err(error);
         }
-        if has_snapshot {
+        was_superseded = is_superseded;
+        let now = io.clock().now();
+        // A snapshot alone does not end a failure, which can be in the maintenance after it.
+        if has_snapshot && now.since(began) >= WARNING_INTERVAL {
             (pause, warned_at) = (RETRY_PAUSES.0, None);
         }
-        let now = io.clock().now();
         if warned_at.is_none_or(|it| now.since(it) >= WARNING_INTERVAL) {
-            warned_at = Some(now);
+            (warned_at, is_announced) = (Some(now), false);
             warn(
                 format!(
                     "warning: the backup is interrupted, and retries: {error}\n{}",
@@ -148,12 +154,19 @@ fn is_permanent(error: &BackupError, has_worked: bool) -> bool {
         | BackupError::InUse { .. }
         | BackupError::Format { .. }
         | BackupError::Unconditional { .. }
+        | BackupError::Undeleted { .. }
         | BackupError::NotClosed => true,
         // A wrong password or path is a mistake in the command at first, but later it is more likely a passing change.
         BackupError::Origin(_)
         | BackupError::Disk(_)
         | BackupError::Open(_)
         | BackupError::ConditionRefused { .. } => !has_worked,
+        BackupError::Objects(error) => !has_worked && is_refusal(error),
         _ => false,
     }
+}
+
+/// Returns whether S3 has refused a request because of the keys, the bucket or the region.
+fn is_refusal(ObjectError(text): &ObjectError) -> bool {
+    ["400", "401", "403", "404"].iter().any(|it| text.contains(&format!("the server replied {it}")))
 }

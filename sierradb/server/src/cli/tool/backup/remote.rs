@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use sierradb::backup::{BackupError, Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
-use sierradb_io::Io;
+use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
@@ -33,6 +33,8 @@ pub(super) struct RemoteSource<'a> {
     is_following: bool,
     /// Whether the last `EBACKUP DONE` has failed, so that the warning is not repeated.
     has_failed_to_record: bool,
+    /// When the current failure was last printed.
+    warned_at: Option<Mono>,
     /// A callback that prints why a request is being retried.
     warn: &'a (dyn Fn(&str) + Sync),
 }
@@ -72,7 +74,15 @@ impl<'a> RemoteSource<'a> {
         }
         };
         let servers = server.address().split(',').map(with_address).collect::<Result<_, _>>()?;
-        Ok(Self { io, servers, peer: None, is_following: true, has_failed_to_record: false, warn })
+        Ok(Self {
+            io,
+            servers,
+            peer: None,
+            is_following: true,
+            has_failed_to_record: false,
+            warned_at: None,
+            warn,
+        })
     }
 
     /// Sends a request to one server after the other. It retries transient errors for [`REPLY_TIMEOUT`] in total, or in a
@@ -80,12 +90,15 @@ impl<'a> RemoteSource<'a> {
     async fn request(&mut self, question: &AnyCommand) -> Result<Value, RespError> {
         let (io, count, began) = (self.io, self.servers.len(), self.io.clock().now());
         let mut timeout = if count > 1 { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
-        let (mut failures, mut refusals, mut warned_at) = (0, 0, None);
+        let (mut failures, mut refusals) = (0, 0);
         loop {
             let left = REPLY_TIMEOUT.saturating_sub(io.clock().now().since(began));
             let limit = if self.is_following { timeout } else { timeout.min(left) };
             let error = match self.request_once(question, limit).await {
-                Ok(reply) => return Ok(reply),
+                Ok(reply) => {
+                    self.warned_at = None;
+                    return Ok(reply);
+                }
                 Err(error) => error,
             };
             // Every node reads from any replica, so another one would fail in the same way. And each attempt of a plain
@@ -109,8 +122,8 @@ impl<'a> RemoteSource<'a> {
             {
                 return Err(error);
             }
-            if warned_at.is_none_or(|it| now.since(it) >= WARNING_INTERVAL) {
-                warned_at = Some(now);
+            if self.warned_at.is_none_or(|it| now.since(it) >= WARNING_INTERVAL) {
+                self.warned_at = Some(now);
                 (self.warn)(&format!("{error}; retrying"));
             }
             if error.is_timeout() {
