@@ -21,7 +21,7 @@ use crate::base::removal::Removal;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::{compacted_sequences, has_feature_notes, has_notes, removals};
 use crate::segment::event_codec::append_time_ns;
-use crate::segment::file::ActiveSegment;
+use crate::segment::file::{ActiveSegment, FIRST_LOG_INDEX};
 use crate::segment::frame::{self, Frame};
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -99,7 +99,7 @@ pub(super) struct LogTimes {
     earlier_events: u64,
     /// The later events that lack their content. The note that has trimmed them can be newer than the backup.
     recently_dropped: EventSet,
-    last_index: u64,
+    next_index: u64,
     /// Whether corruption hides the rest of the log.
     pub(super) is_cut_off: bool,
 }
@@ -108,7 +108,7 @@ impl LogTimes {
     pub(super) fn new(mirror: &Mirror<'_>, log: &LogFiles<'_>) -> Self {
         let previous = mirror.catalog.snapshots().nth_back(1);
         let events = previous.and_then(|it| it.events.get(usize::from(log.bucket_id())).copied());
-        Self { earlier_events: events.unwrap_or(0), ..Self::default() }
+        Self { earlier_events: events.unwrap_or(0), next_index: FIRST_LOG_INDEX, ..Self::default() }
     }
 
     /// Ends the log, whose `trims` are complete. Older content that no note trims was already missing in the source,
@@ -122,8 +122,8 @@ impl LogTimes {
 
     /// Adds the next frame, which `trims` must not have seen yet. Frames after a gap are ignored.
     pub(super) fn add(&mut self, log: &LogFiles<'_>, frame: &Frame, trims: &TrimReplay) {
-        self.is_cut_off |= frame.header.index != self.last_index + 1;
-        self.last_index = frame.header.index;
+        self.is_cut_off |= frame.header.index != self.next_index;
+        self.next_index = frame.header.index + 1;
         let Some(time_ns) = append_time_ns(frame).filter(|_| !self.is_cut_off) else { return };
         self.last_ns = time_ns;
         if !has_notes(frame, log.partition_count()) {

@@ -33,18 +33,16 @@ impl Ordered {
 fn read_ordered(addr: SocketAddr) -> Vec<Ordered> {
     let (mut client, mut cursor, mut all) = (Client::connect(addr).resp3(), "0".to_owned(), vec![]);
     loop {
-        let page = client.call(&format!(
-            "EALL {cursor} ORDERED COUNT 1000 FIELDS 3 position transaction_id payload"
-        ));
-        let rows = page.list("events");
-        if rows.is_empty() {
+        let page = client.call(&format!("EALL {cursor} ORDERED WITHPOSITION COUNT 1000"));
+        let events = page.list("events");
+        if events.is_empty() {
             return all;
         }
-        for row in rows {
-            let fields = Vec::from_iter(crate::resp::items(&row).iter().map(crate::resp::text));
-            let [position, transaction_id, payload] = fields.try_into().unwrap();
-            all.push(Ordered { position, transaction_id, payload });
-        }
+        all.extend(events.iter().map(|it| Ordered {
+            position: it.string("position"),
+            transaction_id: it.string("transaction_id"),
+            payload: it.string("payload"),
+        }));
         cursor = page.string("cursor");
     }
 }
