@@ -66,10 +66,7 @@ impl ReplicaHost {
             } else {
                 litter.extend(needless);
             }
-            let is_kept = |bucket: &u16| {
-                self.is_assigned_here(*bucket) && self.replicas.handle(*bucket).is_none()
-            };
-            for bucket in litter.clone().into_iter().filter(|bucket| !is_kept(bucket)) {
+            for bucket in litter.clone().into_iter().filter(|bucket| !self.keeps_files(*bucket)) {
                 match self.delete_replica(bucket).await {
                     true => drop(litter.remove(&bucket)),
                     false => has_failed = true,
@@ -110,6 +107,15 @@ impl ReplicaHost {
 
     fn is_assigned_here(&self, bucket_id: u16) -> bool {
         self.peers.topology().target_nodes(bucket_id).contains(&self.cx.id)
+    }
+
+    /// Returns true if a bucket has no open replica, but a later attempt to create one may use its files. The placement
+    /// alone does not show that, because the leader's node table can be older or newer than this node's. So a learner
+    /// whose creation has failed stays until it is removed from the membership, like any other replica.
+    fn keeps_files(&self, bucket_id: u16) -> bool {
+        let is_wanted = self.is_assigned_here(bucket_id)
+            || hosts_replica(self.cx.id, &self.replicas.members(bucket_id));
+        is_wanted && self.replicas.handle(bucket_id).is_none()
     }
 
     /// Returns true if a local replica can be deleted: it was removed from its bucket's membership, and a majority has
