@@ -87,6 +87,10 @@ impl DiskState {
         self.completions
     }
 
+    pub(crate) fn change_count(&self) -> u64 {
+        self.seq
+    }
+
     pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.fault_counts
     }

@@ -54,6 +54,12 @@ impl SimHost {
         self.shared.disk().op_count()
     }
 
+    /// Returns the number of changes to the disk, over all boots. A write that was applied in two parts counts twice.
+    /// The numbers of the unsynced changes seed the choice of which names and lengths survive a power loss.
+    pub fn disk_change_count(&self) -> u64 {
+        self.shared.disk().change_count()
+    }
+
     /// Returns what processes have done to the current disk since the last call, oldest first.
     pub fn take_history(&self) -> Vec<DiskEvent> {
         std::mem::take(&mut self.shared.disk().tree.history)

@@ -55,6 +55,8 @@ const ERASE_ATTEMPTS: usize = 10;
 struct TwinObservations {
     /// The time and the number of disk operations after each request.
     schedule: Vec<(Duration, u64)>,
+    /// The number of changes to the disk at each power loss. It seeds the choice of the unsynced changes that survive.
+    power_losses: Vec<u64>,
     /// The contents of files, by round, path and view.
     files: BTreeMap<(usize, PathBuf, &'static str), Vec<u8>>,
 }
@@ -74,7 +76,8 @@ pub(super) fn check(env: &ActorEnv, seed: u64) -> CheckResult {
     };
     let (one, other) = (run(rng.next_u64())?, run(rng.next_u64())?);
     // Until they are erased, the secrets compress to different sizes, which can shift the background work.
-    if one.schedule != other.schedule {
+    // The size also decides whether the disk applies a write in two parts, and so what a later power loss keeps.
+    if one.schedule != other.schedule || one.power_losses != other.power_losses {
         env.ctx.count("twins-diverged");
         return Ok(());
     }
@@ -227,11 +230,13 @@ impl TwinServer {
                 Some(running) => running,
                 None => self.start().await?,
             };
+            let mut crash = None;
             if self.rng.chance(1, 8) {
                 let most = if line.starts_with("EERASE") { 60 } else { 6 };
                 let point = CrashPoint::Completion(self.rng.between(1, most));
-                self.host
-                    .crash_at(point, pick(&mut self.rng, &[CrashKind::Kill, CrashKind::Power]));
+                let kind = pick(&mut self.rng, &[CrashKind::Kill, CrashKind::Power]);
+                self.host.crash_at(point, kind);
+                crash = Some(kind);
             }
             let reply = self.host.until_crash(client.request(line)).await;
             self.host.clear_faults();
@@ -244,6 +249,9 @@ impl TwinServer {
                 Some(reply) => {
                     self.running = Some((server, client));
                     return Ok(reply);
+                }
+                None if crash == Some(CrashKind::Power) => {
+                    self.record.power_losses.push(self.host.disk_change_count());
                 }
                 None => {}
             }
