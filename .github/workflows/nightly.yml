@@ -28,6 +28,7 @@ jobs:
       - run: pip install redis
       - run: cargo ci clients
       - run: ci/package/deb.sh && sudo dpkg --install target/deb/*.deb && sierradb --version
+      - run: systemd-analyze verify sierradb.service sierradb-backup.service && ! systemctl is-enabled sierradb-backup && ! systemctl is-active sierradb-backup
       # The check of real servers mounts disk images, which needs root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo ci nightly --hours 4
       - if: always()

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a Debian package of the server and its systemd unit: ci/package/deb.sh [binary]
+# Builds a Debian package of the server and its systemd units: ci/package/deb.sh [binary]
 # Without an argument, the script builds the binary first.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -11,12 +11,13 @@ if [ $# -gt 0 ]; then binary=$1; else ci/docker/build.sh "$work"; binary=$work/s
 
 root=$work/root
 install -m 755 "$binary" "$root/usr/bin/sierradb"
-install -m 644 ci/package/sierradb.service "$root/usr/lib/systemd/system/"
+install -m 644 ci/package/sierradb.service ci/package/sierradb-backup.service "$root/usr/lib/systemd/system/"
 install -m 640 ci/package/sierra.toml "$root/etc/sierradb/"
+install -m 600 ci/package/backup.env "$root/etc/sierradb/"
 install -m 644 ci/package/alerts.yml ci/package/dashboard.json "$root/usr/share/doc/sierradb/"
 install -m 644 LICENSE "$root/usr/share/doc/sierradb/copyright"
 "$binary" completions bash > "$root/usr/share/bash-completion/completions/sierradb"
-echo /etc/sierradb/sierra.toml > "$root/DEBIAN/conffiles"
+printf '/etc/sierradb/%s\n' sierra.toml backup.env > "$root/DEBIAN/conffiles"
 
 version=$("$binary" --version | cut -d ' ' -f 2)
 architecture=$(dpkg --print-architecture)

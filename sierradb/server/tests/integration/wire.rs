@@ -34,6 +34,7 @@ mod operate;
 mod ordered;
 mod output;
 mod owner;
+mod package;
 mod permissions;
 mod positions;
 mod process;
