@@ -4,21 +4,26 @@
 //! event in the first count was sent before the second count began, so everything acknowledged before that event is in
 //! the second. This does not depend on leaders or clocks. To make the counts agree under load, all nodes are asked to
 //! [hold](crate::append::pause) new appends meanwhile.
+//!
+//! A backup reports its progress to one node, which sends it on to the others. Every node also sends what it knows after
+//! each greeting and at an interval, so that the report reaches nodes that were down or join later.
 
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use sierradb::backup::{BackupError, Frames, LogPlace};
-use sierradb::{Feature, PartitionId, ReadError};
+use sierradb::{BackupReports, Feature, PartitionId, ReadError};
 use sierradb_io::{NodeId, mutant, site};
 
 use crate::append::AppendRouter;
 use crate::base::NodeContext;
-use crate::base::limits::{PAUSE_ATTEMPTS, PAUSE_TIMEOUT};
+use crate::base::limits::{LAST_BACKUPS_INTERVAL, PAUSE_ATTEMPTS, PAUSE_TIMEOUT};
 use crate::message::Rpc;
 use crate::peers::Peers;
 use crate::read::ReadRouter;
 use crate::replication::Replicas;
+
+const LAST_BACKUPS_SINCE_PROTOCOL: u32 = 4;
 
 /// A guard that resumes appends on all nodes when dropped.
 struct PauseGuard<'a>(&'a Backups);
@@ -156,6 +161,26 @@ impl Backups {
             Err(ReadError::NoLeader { bucket_id }.into())
         } else {
             frames
+        }
+    }
+
+    /// Sends the times of the last backups to those of `nodes` that understand them, unless nothing was ever reported.
+    pub(crate) fn send_last_backups(&self, nodes: &[NodeId]) {
+        let reports = self.cx.database.backup_reports();
+        if reports == BackupReports::default() {
+            return;
+        }
+        for node in nodes {
+            if self.peers.protocol_of(*node) >= LAST_BACKUPS_SINCE_PROTOCOL {
+                self.peers.send(*node, Rpc::LastBackups(reports));
+            }
+        }
+    }
+
+    pub(crate) async fn resend_last_backups(self: Arc<Self>) {
+        loop {
+            self.cx.io.sleep(LAST_BACKUPS_INTERVAL).await;
+            self.send_last_backups(&self.peers.connected());
         }
     }
 

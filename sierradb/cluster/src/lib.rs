@@ -15,7 +15,7 @@
 //! | `append` | forwards appends to the leader |
 //! | `repair` | repairs corrupt replicas, detects diverged ones, and recovers from a lost quorum |
 //! | `read` | makes reads linearizable |
-//! | `backup` | takes a consistent snapshot of all buckets through any node |
+//! | `backup` | takes a consistent snapshot of all buckets through any node, and shares the times of the last backups |
 //! | `membership` | changes the node table, moves replicas and enables features |
 //! | `node` | startup, dispatch of messages, shutdown, and the public [`Node`] |
 //!

@@ -52,6 +52,7 @@ pub(crate) mod database;
 mod features;
 mod filtered_reads;
 pub(crate) mod folders;
+pub(crate) mod last_backups;
 mod launcher;
 pub(crate) mod ordered_reads;
 mod removal;
@@ -59,6 +60,7 @@ mod replicas;
 mod stream_count;
 
 use folders::{create_database, create_dirs, lock, make_missing};
+use last_backups::BackupTracker;
 use launcher::{BucketLauncher, BucketTasks};
 
 /// The buckets that a store opens, and whether they are replicas.
@@ -102,6 +104,7 @@ pub(crate) struct Store {
     manifest_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held while a feature is recorded in the log, so that concurrent requests record it once.
     feature_lock: tokio::sync::Mutex<()>,
+    backups: BackupTracker,
 }
 
 struct RecoveredStore {
@@ -231,6 +234,7 @@ impl Store {
             notes,
             manifest_lock: Arc::default(),
             feature_lock: tokio::sync::Mutex::default(),
+            backups: BackupTracker::default(),
         }
     }
 
@@ -383,6 +387,7 @@ impl Store {
         for helper in helpers.iter().map(Arc::as_ref).chain(&self.helpers) {
             helper.finished().await;
         }
+        self.backups.wait_until_saved().await;
         drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
     }
 }

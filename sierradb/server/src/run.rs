@@ -147,6 +147,8 @@ impl Server {
         };
         users.update_login_marker().await;
         log_startup(&database, &peer_id);
+        database.local().load_last_backups(database.database_id()).await;
+        database.publish_last_backups().await;
         let fork = Fork::load(&io, &config.dir).await;
         Ok(Self::serve(io, config, database, fork, peer_id, Ports { listener, users, tls, http }))
     }

@@ -185,6 +185,9 @@ pub const MAX_NODE: u32 = 65_535;
 /// two steps of moving a replica to another node.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Interval at which a node resends the times of the last backups, because a message may have been lost.
+pub(crate) const LAST_BACKUPS_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Interval at which a node resends its replica status report if nothing has changed.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -7,8 +7,8 @@ use bytes::{Buf, Bytes, BytesMut, TryGetError};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::{
-    AppendError, AppendResult, AppendedEvent, CurrentVersion, ExpectedVersion, PartitionId,
-    ReadError, StreamId,
+    AppendError, AppendResult, AppendedEvent, BackupReports, CurrentVersion, ExpectedVersion,
+    PartitionId, ReadError, StreamId,
 };
 use smallvec::SmallVec;
 use uuid::Uuid;
@@ -115,6 +115,8 @@ pub(crate) enum Rpc {
     Coordinate(Bytes),
     /// The reply to `Coordinate`; `None` if the server is not ready.
     Coordinated(Option<Bytes>),
+    /// The times of the last backups, as far as the sender knows. There is no reply. Requires protocol version 4.
+    LastBackups(BackupReports),
 }
 
 impl Rpc {

@@ -160,6 +160,7 @@ impl NodeParts {
             Ok(_) => self.peers.greetings().insert(peer, greeting),
             Err(_) => self.peers.greetings().remove(&peer),
         };
+        self.backups.send_last_backups(&[peer]);
         self.features.update_salting();
     }
 
@@ -340,6 +341,12 @@ impl NodeParts {
             }),
             Rpc::Coordinate(request) => self.serve_coordinator(id, request),
             Rpc::Hold { is_on } => self.appends.pause.set_paused(&self.cx.io, is_on),
+            Rpc::LastBackups(reports) => {
+                let database = self.cx.database.clone();
+                database.merge_backup_reports(reports);
+                let save = async move { database.save_last_backups().await };
+                self.cx.spawn_handler("last-backups", peer, save);
+            }
             Rpc::Count { bucket_id } => self.reply("count", id, async move |this| {
                 Rpc::Counted(this.backups.local_event_count(bucket_id).await.ok())
             }),

@@ -281,6 +281,12 @@ impl Node {
     pub fn diverged_count(&self) -> u64 {
         self.parts.repairs.diverged_count()
     }
+
+    /// Sends the local database's times of the last backups to the other nodes, without waiting for them.
+    #[doc(hidden)]
+    pub fn share_last_backups(&self) {
+        self.parts.backups.send_last_backups(&self.parts.peers.connected());
+    }
 }
 
 impl Origin for Node {

@@ -137,6 +137,7 @@ impl Node {
         cx.spawn_until_stop("table", 0, table.clone().run());
         cx.spawn_until_stop("history", 0, repairs.clone().fetch_history_file());
         cx.spawn_until_stop("preview", 0, host.poll_removals());
+        cx.spawn_until_stop("backups", 0, backups.clone().resend_last_backups());
         let parts = Arc::new(NodeParts {
             cx,
             peers,

@@ -513,6 +513,12 @@ impl Store {
         ReadError::NoLeader { bucket_id: partition.get() % self.bucket_count() }
     }
 
+    /// Sends the local times of the last backups to the other nodes, and saves them if they have changed.
+    pub(crate) async fn publish_last_backups(&self) {
+        self.node.iter().for_each(Node::share_last_backups);
+        self.database.save_last_backups().await;
+    }
+
     /// Finishes in-flight appends and releases the directory lock.
     pub(crate) async fn close(&self) {
         match &self.node {

@@ -15,6 +15,7 @@ mod grace;
 mod groups;
 mod histories;
 mod joining;
+mod last_backup;
 mod members;
 mod mistakes;
 mod new_cluster;

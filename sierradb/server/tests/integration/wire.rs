@@ -28,6 +28,7 @@ mod image;
 mod incomplete;
 mod keys;
 mod large;
+mod last_backup;
 mod machine;
 mod one_order;
 mod operate;

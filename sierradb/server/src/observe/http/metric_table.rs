@@ -198,6 +198,12 @@ pub const METRICS: &[Metric] = &[
     counter("sierradb_scrub_read_bytes_total", "Bytes read by the scrub.", |it| {
         scalar(it.scrub.read_bytes)
     }),
+    gauge("sierradb_last_backup_age_seconds", "Age of the newest backup of any kind. Absent until a backup reports, and after EBACKUP FORGET.", |it| {
+        it.server.database.local().last_backups().any.iter().flat_map(|it| scalar(it.age)).collect()
+    }),
+    gauge("sierradb_last_followed_backup_age_seconds", "Age of the newest continuous backup. Absent until one reports, and after EBACKUP FORGET.", |it| {
+        it.server.database.local().last_backups().followed.iter().flat_map(|it| scalar(it.age)).collect()
+    }),
     gauge("sierradb_erased_events", "Erased events in the buckets of this node.", |it| scalar(it.removals.erased)),
     gauge("sierradb_unredacted_events", "Erased events whose content this node has not overwritten yet.", |it| scalar(it.removals.unredacted)),
     gauge("sierradb_trimmed_events", "Trimmed events in the buckets of this node.", |it| scalar(it.removals.trimmed)),

@@ -131,7 +131,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::EErasure(_) => removal::run(caller, command),
         AnyCommand::EBackupCut(_) => ebackup::cut(caller, CutKind::NoPause),
         AnyCommand::EBackupDone(report) => ebackup::done(caller, report),
-        AnyCommand::EBackupForget(_) => Work::Done(Reply::OK),
+        AnyCommand::EBackupForget(_) => ebackup::forget(caller),
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::AclShare(_) => acl::run_share(caller),

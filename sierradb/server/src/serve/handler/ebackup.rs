@@ -1,4 +1,4 @@
-//! EBACKUP: serves the snapshot and the log frames that `sierradb backup` requests.
+//! EBACKUP: serves the snapshot and the log frames that `sierradb backup` requests, and records its progress.
 
 use std::sync::Arc;
 
@@ -56,7 +56,22 @@ pub(crate) fn done(caller: &Caller<'_>, report: EBackupDone) -> Work {
     if report.database != found {
         return Work::Done(Refusal::WrongDatabaseId { expected: report.database, found }.into());
     }
-    Work::Done(Reply::OK)
+    caller.shared.database.local().report_backup(report.time_ms, report.is_following);
+    publish_last_backups(caller)
+}
+
+pub(crate) fn forget(caller: &Caller<'_>) -> Work {
+    caller.shared.database.local().forget_backups();
+    publish_last_backups(caller)
+}
+
+fn publish_last_backups(caller: &Caller<'_>) -> Work {
+    let store = caller.shared.database.clone();
+    let future = Box::pin(async move {
+        store.publish_last_backups().await;
+        Reply::OK
+    });
+    Work::Read { future, partition: None }
 }
 
 struct BackupRead {

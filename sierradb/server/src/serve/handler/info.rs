@@ -207,6 +207,15 @@ impl InfoReport<'_> {
         text.line("undoable_events", removals.undoable);
         text.line("compacted_segments", removals.compacted_segments);
         text.line("compaction_saved_bytes", removals.saved_bytes);
+        let backups = self.shared.database.local().last_backups();
+        if let Some(backup) = backups.any {
+            text.line("last_backup_time", backup.time_ms / 1_000);
+            text.line("last_backup_age_seconds", backup.age.as_secs());
+        }
+        if let Some(backup) = backups.followed {
+            text.line("last_followed_backup_time", backup.time_ms / 1_000);
+            text.line("last_followed_backup_age_seconds", backup.age.as_secs());
+        }
     }
 
     fn write_stats(&self, text: &mut InfoText) {

@@ -41,9 +41,13 @@ fn users_digest_depends_on_permissions_but_not_on_password_values_or_rule_order(
         };
         let first = digest(format!("on {FOOBAR} ~a ~b +escan +eget")).await;
         assert_eq!(first, digest(format!("+eget ~b ~a {OTHER} +escan on")).await);
-        for more in ["off", OTHER, "%R~c", "-eget", "+egroup|skip"] {
+        for more in
+            ["off", OTHER, "%R~c", "-eget", "+egroup|skip", "+ebackup|done", "+ebackup|forget"]
+        {
             assert_ne!(first, digest(format!("on {FOOBAR} ~a ~b +escan +eget {more}")).await);
         }
+        assert_ne!(digest("+@all".into()).await, digest("+@all -ebackup|done".into()).await);
+        assert_eq!(digest("+@all".into()).await, digest("+@all +ebackup|done".into()).await);
     });
 }
 
