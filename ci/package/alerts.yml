@@ -38,6 +38,19 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has corrupt data that has not been repaired. INFO segments lists the ranges."
+      # Both metrics are absent until a backup has reported, so these rules do not notice that none was ever taken.
+      - alert: SierraDBContinuousBackupStopped
+        expr: sierradb_last_followed_backup_age_seconds > 120
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The continuous backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old. Check that sierradb backup --follow is running, and read its log. If you have ended it on purpose, send EBACKUP FORGET."
+      - alert: SierraDBBackupOld
+        expr: sierradb_last_backup_age_seconds > 26 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old. Check the job that runs sierradb backup, and read its log. If no more backups are expected, send EBACKUP FORGET."
       - alert: SierraDBDiskFillsUp
         expr: predict_linear(sierradb_disk_free_bytes[6h], 24 * 3600) < sierradb_disk_min_free_bytes
         for: 1h

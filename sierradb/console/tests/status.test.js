@@ -52,3 +52,21 @@ test("long event names and stream ids keep their ends visible", async (t) => {
     }
   }
 });
+
+test("the overview shows the age of the last backup, and warns when backups have stopped", async (t) => {
+  const server = await startServer(t);
+  const id = String(await server.send("INFO server")).match(/database_id:([0-9a-f-]+)/)[1];
+  const done = (minutesAgo, follow = "") => server.send(`EBACKUP DONE ${id} ${Date.now() - minutesAgo * 60_000} ${follow}`.trim());
+  const page = await open(t, browser, server.url);
+  await see(page, "none reported");
+  await done(27 * 60);
+  await see(page, "Backups have stopped: the last one is 1.1 d old.");
+  await done(3, "FOLLOW");
+  await done(1);
+  await see(page, /The continuous backup has stopped or is behind: it is 3(\.\d)? min old/);
+  await see(page, /^1(\.\d)? min ago$/);
+  assert.equal(await page.getByText("Backups have stopped").count(), 0);
+  await server.send("EBACKUP FORGET");
+  await see(page, "none reported");
+  assert.equal(await page.getByText("The continuous backup").count(), 0);
+});

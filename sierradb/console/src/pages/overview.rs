@@ -47,6 +47,8 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         false => check_groups(&server, &mut attention).await.ok(),
     };
     attention.unchecked.extend(groups.is_none().then(|| "the consumer groups".to_owned()));
+    let backup_age = info.text("last_backup_age_seconds").parse();
+    let backup = backup_age.map_or("none reported".to_owned(), |age| seconds(age) + " ago");
     let content = html! {
         div.heading {
             h1 { "Overview" }
@@ -65,6 +67,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             (labelled_value("Memory", size(info.number("used_memory_rss"))))
             (labelled_value("Connections", count(info.number("connected_clients"))))
             (labelled_value("Nodes up", format!("{} of {nodes}", info.number("peers_connected") + 1)))
+            (labelled_value("Last backup", backup))
         }
         @if let Some(groups) = groups.filter(|it| !it.is_empty()) { h2 { "Consumer groups" } (groups::render_summary(&groups)) }
     };

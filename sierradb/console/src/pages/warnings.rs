@@ -12,6 +12,8 @@ const LAG_EVENTS: u64 = 100_000;
 const WAITING_SECONDS: u64 = 300;
 const CERTIFICATE_SECONDS: u64 = 14 * 86_400;
 const CLOCK_AHEAD_MS: u64 = 10_000;
+const FOLLOWED_BACKUP_SECONDS: u64 = 120;
+const BACKUP_SECONDS: u64 = 26 * 3_600;
 
 /// The threshold of the low disk space warning. It is fixed, because the packaged alert extrapolates from six hours of
 /// history, which the console does not have.
@@ -41,6 +43,18 @@ impl Warnings {
             let sentence =
                 html! { "Appends are refused in " (plural(buckets, "bucket")) ": " (cause) "." };
             self.add("bad", "refused-appends", &sentence);
+        }
+        let followed = info.number("last_followed_backup_age_seconds");
+        if followed > FOLLOWED_BACKUP_SECONDS {
+            self.add("bad", "backups", &html! { "The continuous backup has stopped or is behind: it is " (seconds(followed)) " old." });
+        }
+        let age = info.number("last_backup_age_seconds");
+        if age > BACKUP_SECONDS {
+            self.add(
+                "warn",
+                "backups",
+                &html! { "Backups have stopped: the last one is " (seconds(age)) " old." },
+            );
         }
         if let Ok(free @ ..DISK_FREE_BYTES) = info.text("disk_free_bytes").parse() {
             self.add("warn", "disk-space", &html! { "The disk has only " (size(free)) " free." });
