@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    ClientCommand, Command, Hello, LibraryAttribute, ModuleQuery, RespVersion,
+    ClientCommand, Command, EBackupDone, Hello, LibraryAttribute, ModuleQuery, RespVersion,
 };
 use sierradb_protocol::{ErrorCode, Refusal, Value};
 use uuid::Uuid;
@@ -183,6 +183,24 @@ impl Client<'_> {
         ensure(has_all, "client", || format!("expected {expected}, got {line}"))
     }
 
+    pub(super) fn check_backup_report(
+        &self,
+        report: &EBackupDone,
+        reply: Reply<'_>,
+    ) -> CheckResult {
+        match self.args.database_id {
+            Some(found) if found == report.database => reply.require("done", simple_string("OK")),
+            Some(found) => reply
+                .require_refusal(&Refusal::WrongDatabaseId { expected: report.database, found }),
+            // Until a reply to `HELLO` has named the database, only wrong ids are sent.
+            None => ensure(
+                matches!(reply.value, Value::Error { code: ErrorCode::InvalidArg, .. }),
+                "done",
+                || short_debug(reply.value),
+            ),
+        }
+    }
+
     pub(super) fn check_unmodelled(
         &self,
         pending: &PendingRequest,
@@ -206,6 +224,17 @@ impl Client<'_> {
         };
         ensure(is_right, "unexpected", || short_debug(reply.value))
     }
+}
+
+/// Checks that a reply to `EBACKUP MOMENT NOPAUSE` has a closed time, and counts all events that were seen before.
+pub(super) fn check_cut(pending: &PendingRequest, reply: Reply<'_>) -> CheckResult {
+    let sum = |counts: &Value| counts.items()?.iter().map(Value::number::<u64>).sum();
+    let (counted, seen): (u64, u64) =
+        (reply.parse_field("events", sum)?, pending.floors.values().sum());
+    let closed_ns: u64 = reply.parse_field("closed_ns", Value::number)?;
+    ensure(counted >= seen && (closed_ns > 0 || seen == 0), "cut", || {
+        format!("{seen} events were seen before {}", short_debug(reply.value))
+    })
 }
 
 fn check_time(reply: Reply<'_>) -> CheckResult {

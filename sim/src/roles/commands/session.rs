@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::appends::{self, events_of};
 use super::client::{Client, PendingRequest};
+use super::connection_commands::check_cut;
 use super::log::PartitionEnds;
 use super::replies::{Dialect, Reply, ensure, error, refusal_reply, simple_string};
 use super::subscriptions::Subscription;
@@ -144,6 +145,10 @@ impl Client<'_> {
             | AnyCommand::EErasure(_)
             | AnyCommand::ETrim(_)
             | AnyCommand::ERetain(_) => self.check_removal(pending, &command, reply)?,
+            AnyCommand::EBackupCut(_) if self.is_error_excused(pending, reply)? => {}
+            AnyCommand::EBackupCut(_) => check_cut(pending, reply)?,
+            AnyCommand::EBackupDone(it) => self.check_backup_report(it, reply)?,
+            AnyCommand::EBackupForget(_) => reply.require("forget", simple_string("OK"))?,
             AnyCommand::AclShare(_) => self.check_share(pending, reply)?,
             AnyCommand::CheckedHello(it) => {
                 self.check_hello(&it.hello, Some(it.database_id), false, reply)?
@@ -153,9 +158,6 @@ impl Client<'_> {
             }
             AnyCommand::AclDryRun(_)
             | AnyCommand::AclGenPass(_)
-            | AnyCommand::EBackupCut(_)
-            | AnyCommand::EBackupDone(_)
-            | AnyCommand::EBackupForget(_)
             | AnyCommand::EGetPositioned(_) => self.check_unmodelled(pending, reply)?,
             _ => ensure(false, "unexpected", || "this command has no check".to_owned())?,
         }

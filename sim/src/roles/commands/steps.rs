@@ -16,7 +16,7 @@ use super::replies::{Dialect, Reply};
 use super::{StepKind, encoding, pick, to_usize};
 use crate::oracle::conditions;
 use crate::roles::command_table::{self, CommandEntry};
-use crate::roles::split_args;
+use crate::roles::{Role, split_args};
 use crate::violation::CheckResult;
 
 /// Requests that this role leaves to other roles, because they change state that all clients share.
@@ -152,6 +152,8 @@ impl Client<'_> {
         let login = self.env.ctx.login.clone();
         let is_valid = |auth: &Auth| login.is_none() || auth.user.is_some();
         match AnyCommand::from_args(&request) {
+            // Unlike a plain `EBACKUP MOMENT`, this form pauses no appends.
+            Ok(AnyCommand::EBackupCut(_)) => drop(self.queue_request(rng, request)),
             Ok(_) if has_global_effect(&request) => {}
             // Skip commands that could switch users, because the permissions model must know each request's user when
             // it is sent.
@@ -188,6 +190,9 @@ impl Client<'_> {
             Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.env.spec().has_groups() => {}
             // Skip `ACL SHARE` if the `users` role is active, because it could replace the users that the role models.
             Ok(AnyCommand::AclShare(_)) if self.env.spec().has_users() => {}
+            // Leave the times of the last backups to the `backup` role if it is active.
+            Ok(AnyCommand::EBackupDone(_) | AnyCommand::EBackupForget(_))
+                if self.env.spec().roles.iter().any(|it| matches!(it, Role::Backup(_))) => {}
             // Skip `EGROUP` for users with restricted permissions. Their access depends on the group's filter, which
             // the permissions model does not track.
             Ok(AnyCommand::EGroup(_))
