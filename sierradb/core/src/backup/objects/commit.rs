@@ -215,7 +215,8 @@ impl ObjectMirror {
     }
 
     async fn delete_unlisted(&self) -> Result<(), BackupError> {
-        let (listed, epoch) = (self.state().pieces.keys(), self.state().pieces.epoch);
+        let listed = self.state().pieces.keys();
+        let epoch = self.state().pieces.epoch;
         let swept = std::mem::replace(&mut self.state().swept, listed.clone());
         let mut obsolete = BTreeSet::new();
         for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
