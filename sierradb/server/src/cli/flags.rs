@@ -180,7 +180,7 @@ pub enum Command {
     /// and repairs corrupt files in the backup. With --follow, it keeps copying until it is stopped. --server can list several
     /// nodes, separated by commas.
     ///
-    /// Exit codes: 0 success, 2 the backup is corrupt, 3 any other failure.
+    /// Exit codes: 0 success, 1 --follow needs a restart after a disk error, 2 the backup is corrupt, 3 any other failure.
     Backup(BackupArgs),
     /// Restore a backup into a new data directory for a single-node server
     ///

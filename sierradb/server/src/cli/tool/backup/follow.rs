@@ -4,8 +4,9 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sierradb::OpenError;
 use sierradb::backup::{self, BackupError, BackupOptions, Report};
-use sierradb_io::{Io, Mono, ObjectError, Shutdown, TaskName};
+use sierradb_io::{DiskErrorKind, Io, Mono, ObjectError, Shutdown, TaskName};
 
 use super::progress::ProgressDisplay;
 use super::remote::RemoteSource;
@@ -22,6 +23,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long the last copy may take after a signal. Then the tool exits without it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The exit code after a failure that a new process can overcome. The package's unit restarts the tool then.
+const EXIT_RESTART: u8 = 1;
 
 /// Returns a token that the first stop signal cancels. A second signal ends the process.
 pub(super) fn stop_on_signal(io: &Io) -> Shutdown {
@@ -58,6 +62,10 @@ pub(super) async fn run(
     };
     let (target, mut out) = (args.target.display(), console.stdout());
     match (ended, newest) {
+        (Some(Err(error)), _) if is_poisoned(&error) => {
+            let advice = "Check the disk, then start the backup again, which continues it.";
+            return report_error(console, &error, advice).map(|_| EXIT_RESTART);
+        }
         (Some(Err(error)), _) => return report_error(console, &error, &advice_for_run(&error)),
         (Some(Ok(())), Some(newest)) => {
             writeln!(out, "stopped; {target} holds the snapshot {}", describe_snapshot(&newest))?;
@@ -147,6 +155,7 @@ async fn follow_with_retries(
 /// Returns whether a retry is pointless. `has_worked` says whether any attempt has added a snapshot.
 fn is_permanent(error: &BackupError, has_worked: bool) -> bool {
     match error {
+        _ if is_poisoned(error) => true,
         BackupError::Damaged { .. }
         | BackupError::Diverged { .. }
         | BackupError::OtherDatabase { .. }
@@ -164,6 +173,14 @@ fn is_permanent(error: &BackupError, has_worked: bool) -> bool {
         BackupError::Objects(error) => !has_worked && is_refusal(error),
         _ => false,
     }
+}
+
+/// Returns whether a file has had an I/O error, after which only a new process may write it.
+fn is_poisoned(error: &BackupError) -> bool {
+    matches!(
+        error,
+        BackupError::Disk(it) | BackupError::Open(OpenError::Disk(it)) if it.kind == DiskErrorKind::Poisoned
+    )
 }
 
 /// Returns whether S3 has refused a request because of the keys, the bucket or the region.
