@@ -42,6 +42,8 @@ pub struct StoredFrame {
     pub len: u64,
     /// The events of a transaction frame; empty for other frames.
     pub events: Vec<SeenEvent>,
+    /// The sequences of the events whose content a compaction has dropped.
+    pub compacted: Vec<u64>,
     /// Whether the events are notes: internal records that servers write to a hidden partition.
     pub is_note: bool,
     /// The Raft term of the entry.
@@ -318,7 +320,8 @@ impl LogReader {
                 format!("frame {index} of term {term} cannot follow {}", self.next_index - 1);
             return Err(StopReason::Wrong(detail));
         }
-        let events = if header[62] == 2 { decode_events(&header, &body)? } else { Vec::new() };
+        let (events, compacted) =
+            if header[62] == 2 { decode_events(&header, &body)? } else { Default::default() };
         let change = (header[62] == 3).then(|| Arc::new(decode_membership(index, term, &body)));
         self.change = change.clone().or(self.change.take());
         let frame = StoredFrame {
@@ -329,6 +332,7 @@ impl LogReader {
             term,
             append_time_ns: if events.is_empty() { 0 } else { read_le::<8>(&body, 16) },
             events,
+            compacted,
             change,
         };
         (self.offset, self.next_index, self.term) = (self.offset + len, index + 1, term);
@@ -366,7 +370,7 @@ pub fn events_at(
     stored: &[u8],
 ) -> Option<Vec<SeenEvent>> {
     let (header, body) = stored.split_first_chunk()?;
-    decode_events(header, &verified_body(image, place, header, body.to_vec())?).ok()
+    Some(decode_events(header, &verified_body(image, place, header, body.to_vec())?).ok()?.0)
 }
 
 /// Returns the header checksum of the frame at `offset`, or `None` if no valid frame header starts there.
@@ -482,12 +486,13 @@ fn without_filler(
     Ok(if event.is_erased { event.into_erased() } else { event })
 }
 
-fn decode_events(header: &[u8], body: &Bytes) -> Result<Vec<SeenEvent>, StopReason> {
+/// Returns the events of a transaction, and the sequences of the compacted ones.
+fn decode_events(header: &[u8], body: &Bytes) -> Result<(Vec<SeenEvent>, Vec<u64>), StopReason> {
     let broken = || StopReason::Wrong("a transaction whose events do not fill its body".to_owned());
     let mut left = try_slice(body, 24..body.len()).ok_or_else(broken)?;
     let key =
         u128::from_be_bytes(body.get(..16).and_then(|k| k.try_into().ok()).ok_or_else(broken)?);
-    let (mut events, mut has_fix) = (Vec::new(), false);
+    let (mut events, mut compacted, mut has_fix) = (Vec::new(), Vec::new(), false);
     for nth in 0..read_le::<2>(header, 22) {
         let fixed = split_front(&mut left, 46).ok_or_else(broken)?;
         let lens = [
@@ -519,7 +524,8 @@ fn decode_events(header: &[u8], body: &Bytes) -> Result<Vec<SeenEvent>, StopReas
             tags: extensions.iter().filter(|it| it.0 == TAG).map(|it| it.1.clone()).collect(),
             is_erased: flags & REDACTED != 0,
         };
+        compacted.extend((flags & COMPACTED != 0).then_some(event.sequence));
         events.push(without_filler(event, flags, &extensions, &mut has_fix)?);
     }
-    if left.is_empty() { Ok(events) } else { Err(broken()) }
+    if left.is_empty() { Ok((events, compacted)) } else { Err(broken()) }
 }

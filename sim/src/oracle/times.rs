@@ -207,8 +207,17 @@ mod tests {
         let mut timeline = AppendTimes::default();
         let mut add = |term, append_time_ns, is_note| {
             let (segment, offset, len, events, change) = (1, 0, 0, Vec::new(), None);
-            let frame =
-                StoredFrame { segment, offset, len, events, is_note, term, append_time_ns, change };
+            let frame = StoredFrame {
+                segment,
+                offset,
+                len,
+                events,
+                compacted: Vec::new(),
+                is_note,
+                term,
+                append_time_ns,
+                change,
+            };
             timeline.add(0, &frame).err().map(|violation| violation.signature)
         };
         assert_eq!(add(1, 5, false), None);
