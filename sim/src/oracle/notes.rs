@@ -145,7 +145,7 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
                 | Role::Find(_)
                 | Role::Groups(_)
                 | Role::Forget(_)
-        )
+        ) || matches!(role, Role::Backup(script) if script.iter().any(|it| it.step.is_follow()))
     };
     for machine in fleet.with_status(MemberStatus::Member).into_iter().map(|it| fleet.machine(it)) {
         let (name, required) = (&machine.name, manifest_flags(&machine.host, DIR));

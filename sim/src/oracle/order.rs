@@ -18,7 +18,7 @@ use crate::history::SeenEvent;
 use crate::violation::{CheckResult, Violation, require};
 
 /// An event's sort key in ordered reads: its append time, partition and sequence.
-type SortKey = (u64, u16, u64);
+pub type SortKey = (u64, u16, u64);
 
 /// The ordering constraints collected from `EALL ORDERED` replies since the last database restore or recovery.
 #[derive(Debug, Default)]
@@ -70,12 +70,16 @@ impl OrderModel {
         require(inverted.is_none(), "order", "unsorted", || {
             format!("a page has (time, partition, sequence) {inverted:?}")
         })?;
-        let Some(last) = keys.last() else { return Ok(()) };
+        keys.last().into_iter().for_each(|last| self.add_claim(*last, next));
+        Ok(())
+    }
+
+    /// Records that in each partition, the event with the sequence in `next` must sort after `last`.
+    pub fn add_claim(&mut self, last: SortKey, next: &[u64]) {
         for place in (0..).zip(next.iter().copied()) {
             let claim = self.claims.entry(place).or_default();
-            *claim = (*claim).max(*last);
+            *claim = (*claim).max(last);
         }
-        Ok(())
     }
 
     /// Checks that the events at the cursor of each recorded reply sort after that reply's last event. Events that no

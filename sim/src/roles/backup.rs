@@ -4,7 +4,8 @@
 //! command, the role compares the mirror with a [`reference`] copy of the logs. From the difference it predicts the exit
 //! code, the output and the files that the command must leave. [`snapshot`] compares every snapshot with the model.
 //!
-//! A second task sends `EBACKUP MOMENT` while a client appends to one bucket after the other ([`wire`]).
+//! A second task sends `EBACKUP MOMENT` while a client appends to one bucket after the other ([`wire`]). In half
+//! of the runs, a third task keeps a backup of its own up to date with `--follow` ([`follow`]).
 
 mod archive;
 mod archive_content;
@@ -15,11 +16,13 @@ mod console;
 mod corrupt;
 mod embedded;
 mod erasures;
+mod follow;
 mod long_history;
 mod machine;
 mod mistakes;
 mod object_store;
 mod operator;
+mod point;
 mod reference;
 mod restore;
 mod salvage;
@@ -34,8 +37,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::corrupt::BackupMutation;
 use self::machine::ToolFault;
 use self::operator::Operator;
-use super::{ActorEnv, RoleKind, Script, SeededAction, TimedStep, seeded_script};
+use super::{ActorEnv, RoleKind, Script, SeededAction, TimedStep, pick, seeded_script};
 use crate::mutants::{Mutant, cluster_bug, server_bug};
+use crate::nemesis::act::{Act, ScheduledAct};
 use crate::spec::RunSpec;
 use crate::violation::CheckResult;
 use crate::workload::context::now_ms;
@@ -60,6 +64,9 @@ pub(super) const BUGS: &[Mutant] = &[
     cluster_bug(1, "catalog_put_unconditional", "a backup to S3 overwrites the catalog of a later run", 60),
     cluster_bug(1, "pieces_deleted_before_catalog", "a backup to S3 deletes objects that its catalog still lists", 30),
     cluster_bug(1, "replaced_pieces_kept", "a backup to S3 keeps the objects that an erasure has replaced", 30),
+    Mutant { beside: Some(RoleKind::Order), ..cluster_bug(3, "followed_past_closed_time", "a continuous backup copies events beyond the closed time", 200) },
+    cluster_bug(1, "closed_by_wall_clock", "a backup takes the time of a wall clock for a closed time", 100),
+    cluster_bug(1, "point_lacks_content", "a restore accepts a moment whose content the backup has dropped", 60),
     Mutant { beside: Some(RoleKind::Forget), ..cluster_bug(1, "split_leaves_removals_behind", "a restore with more buckets leaves erasures and trims in their old bucket", 60) },
     Mutant { beside: Some(RoleKind::Forget), ..cluster_bug(1, "split_keeps_elapsed_in_one_bucket", "a restore with more buckets restarts grace periods in the new buckets", 60) },
     Mutant { beside: Some(RoleKind::Groups), ..cluster_bug(1, "split_swaps_group_positions", "a restore with more buckets gives a group the positions of other partitions", 60) },
@@ -101,6 +108,8 @@ pub enum Action {
     Archive,
     /// Does the same with a separate server that has a long history.
     LongHistory,
+    /// Runs `sierradb backup --follow` for a while. Runs concurrently with the other steps.
+    Follow,
 }
 
 pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -128,8 +137,27 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
         false => vec![(0, Action::LongHistory)],
     };
     script.extend(seeded_script(rng, added));
+    let rng = &mut Prng::new(xxh3_64_with_seed(b"follow", spec.seed));
+    if rng.chance(1, 2) {
+        let timed = (0..3).map(|nth| (nth * faults_ms / 3, Action::Follow)).collect();
+        script.extend(seeded_script(rng, timed));
+        // With equal clocks, a cut by time would be right even if it ignored the closed time.
+        for _ in 0..rng.below(4) {
+            let node = u8::try_from(rng.below(spec.machines().into())).unwrap_or(0);
+            let by_ms = pick(rng, &[-30_000, -3_000, -900, 900, 3_000, 30_000]);
+            let act = Act::ClockJump { node, by_ms };
+            spec.nemesis.push(ScheduledAct { at_ms: rng.below(faults_ms), act });
+        }
+    }
     script.sort_by_key(|it| it.at_ms);
     vec![script]
+}
+
+impl Step {
+    /// Whether the step runs `backup --follow`, which enables the feature `order` on a cluster.
+    pub(crate) fn is_follow(&self) -> bool {
+        self.action == Action::Follow
+    }
 }
 
 /// Generates three to five groups of actions, each starting with a backup. Each simulation uses a random subset of the
@@ -166,6 +194,24 @@ fn random_actions(rng: &mut Prng) -> Vec<Action> {
 }
 
 pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
+    futures_util::future::try_join(operate(env, script), follow(env, script)).await.map(drop)
+}
+
+async fn follow(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
+    let mut operator = Operator::new(env);
+    let mut steps = script.iter().filter(|it| it.step.is_follow()).peekable();
+    while let Some(TimedStep { at_ms, step }) = steps.next() {
+        env.sleep_until(*at_ms).await;
+        let rng = &mut Prng::new(step.seed);
+        if rng.chance(1, 4) {
+            Box::pin(operator.update_archive(rng)).await?;
+        }
+        Box::pin(operator.follow(steps.peek().is_none(), rng)).await?;
+    }
+    Ok(())
+}
+
+async fn operate(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
     let mut operator = Operator::new(env);
     let mut moments = Vec::new();
     let races = async {
@@ -178,7 +224,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
     let (splits, others): (Vec<_>, Vec<_>) =
         script.iter().partition(|it| matches!(it.step.action, Action::Split(_)));
     let steps = async {
-        for TimedStep { at_ms, step } in others {
+        for TimedStep { at_ms, step } in others.into_iter().filter(|it| !it.step.is_follow()) {
             env.sleep_until(*at_ms).await;
             if now_ms() < env.spec().settings.faults_ms + OVERTIME_MS {
                 env.set_activity(format_args!("{:?}", step.action));
@@ -212,10 +258,13 @@ async fn run_action(operator: &mut Operator<'_>, action: Action, rng: &mut Prng)
         Action::BackUp(fault) => Box::pin(operator.back_up(fault, rng)).await.map(drop),
         Action::Check(fault) => Box::pin(operator.run_check(fault, rng)).await,
         Action::Restore(fault) => Box::pin(operator.restore(fault, None, rng)).await,
-        Action::Split(fault) => match split::random_bucket_count(operator.env.spec(), rng) {
-            None => Ok(()),
-            buckets => Box::pin(operator.restore(fault, buckets, rng)).await,
-        },
+        Action::Split(fault) => {
+            let settings = &operator.env.spec().settings;
+            match split::random_bucket_count(settings.buckets, settings.partitions, rng) {
+                None => Ok(()),
+                buckets => Box::pin(operator.restore(fault, buckets, rng)).await,
+            }
+        }
         Action::Change(change) => {
             operator.mutate_backup(change, rng);
             Ok(())
@@ -227,6 +276,6 @@ async fn run_action(operator: &mut Operator<'_>, action: Action, rng: &mut Prng)
         Action::Refound => Box::pin(operator.restore_cluster(rng)).await,
         Action::Archive => Box::pin(operator.update_archive(rng)).await,
         Action::LongHistory => long_history::check(operator.env, rng.next_u64()),
-        Action::Race => Ok(()),
+        Action::Race | Action::Follow => Ok(()),
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct OutputBuffers {
 impl OutputBuffers {
     /// Returns stdout and stderr.
     pub(super) fn into_texts(self) -> [String; 2] {
-        [self.out, self.err].map(CapturedText::into_text)
+        [self.out, self.err].map(|it| it.text())
     }
 }
 
@@ -33,8 +33,8 @@ impl ToolOutput for OutputBuffers {
 pub(super) struct CapturedText(Mutex<String>);
 
 impl CapturedText {
-    pub(super) fn into_text(self) -> String {
-        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn text(&self) -> String {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 

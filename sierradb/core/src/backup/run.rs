@@ -380,7 +380,9 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         while copy.writer.log.events < events {
             let (writer, place) = (copy.writer.log, copy.writer.log.position());
             let frames = self.origin.frames(place).await?;
-            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it)) {
+            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it))
+                && !mutant!(self.io, followed_past_closed_time)
+            {
                 events = events.min(closed);
             }
             if events == writer.events {

@@ -2,7 +2,7 @@
 //!
 //! Its files cannot be predicted byte by byte, so [`super::archive_content`] checks its events after every run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use super::catalog::{MAIN, SPARE, Snapshot, segments};
 use super::console::{Output, OutputCapture, split_time};
 use super::machine::ToolFault;
 use super::object_store::{OUTAGE, ObjectStore};
+use super::point::Claim;
 use super::reference::HEADER_LEN;
 use crate::history::SeenEvent;
 use crate::roles::files::DirView;
@@ -24,13 +25,22 @@ use crate::roles::{pick, to_usize};
 use crate::violation::{CheckResult, require};
 use crate::workload::context::{sleep_ms, timeout_after};
 
-const SUPERSEDED: &str = "another backup run is writing";
+pub(super) const SUPERSEDED: &str = "another backup run is writing";
 
-const FAULTS: [ToolFault; 4] =
+pub(super) const FAULTS: [ToolFault; 4] =
     [ToolFault::PowerLoss, ToolFault::Kill, ToolFault::DiskError, ToolFault::FullDisk];
 
+static KNOBS: [&str; 6] = [
+    "backup.save_ms",
+    "backup.reread_bytes",
+    "backup.follow_idle_ms",
+    "backup.follow_verify_ms",
+    "backup.follow_erase_ms",
+    "backup.catalog_pieces",
+];
+
 /// A tool that runs longer than this is considered hung.
-const LIMIT_MS: u64 = 100_000;
+pub(super) const LIMIT_MS: u64 = 100_000;
 
 /// How a tool reaches the database.
 pub(super) struct DatabaseAccess<'a> {
@@ -52,13 +62,16 @@ pub(super) struct Archive {
     pub(super) known: BTreeMap<(u16, u64), SeenEvent>,
     /// Whether a repair may have brought back content that was pruned.
     pub(super) was_repaired: bool,
-    snapshots: Vec<Snapshot>,
+    pub(super) snapshots: Vec<Snapshot>,
+    pub(super) claims: Vec<Claim>,
+    /// The events that the database has lacked since it was restored or recovered, perhaps without their trim.
+    pub(super) inherited: BTreeSet<(u16, u64)>,
     operations: u64,
 }
 
 impl Archive {
     pub(super) fn new(like: &SimHost, rng: &mut Prng) -> Self {
-        let least_knobs = pick(rng, &[&[][..], &["backup.save_ms", "backup.reread_bytes"]]);
+        let least_knobs = pick(rng, &[&[][..], &KNOBS[..2], &KNOBS[2..], &KNOBS]);
         let config = SimConfig {
             host: 204,
             least_knobs,
@@ -76,38 +89,45 @@ impl Archive {
             known: BTreeMap::new(),
             was_repaired: false,
             snapshots: Vec::new(),
+            claims: Vec::new(),
+            inherited: BTreeSet::new(),
             operations: 100,
         }
     }
 
-    fn target(&self) -> PathBuf {
+    pub(super) fn target(&self) -> PathBuf {
         if self.store.is_some() { "s3://bucket/archive".into() } else { self.dir.dir.clone() }
     }
 
-    fn args(&self, access: &DatabaseAccess<'_>, keep_ms: Option<u64>) -> BackupArgs {
+    pub(super) fn args(&self, access: &DatabaseAccess<'_>, keep_ms: Option<u64>) -> BackupArgs {
         let (keep, server) = (keep_ms.map(Duration::from_millis), access.server.clone());
-        BackupArgs { target: self.target(), rate: 0, keep, check: false, server }
+        BackupArgs { target: self.target(), rate: 0, keep, check: false, follow: false, server }
     }
 
-    async fn run_tool(
+    pub(super) fn console(&self, io: &Io) -> OutputCapture {
+        let mut capture = OutputCapture::new(io, &self.dir);
+        capture.objects = self.store.as_ref().map(|it| it.connect(io));
+        capture
+    }
+
+    pub(super) async fn run_tool(
         &self,
         io: &Io,
         limit_ms: u64,
         tool: impl AsyncFnOnce(&OutputCapture) -> std::io::Result<u8>,
     ) -> Output {
-        let mut capture = OutputCapture::new(io, &DirView::new(&self.dir.host, "/none"));
-        capture.objects = self.store.as_ref().map(|it| it.connect(io));
+        let capture = self.console(io);
         let code =
             timeout_after(limit_ms, Box::pin(self.dir.host.until_crash(tool(&capture)))).await;
         capture.finish(code.flatten().and_then(Result::ok))
     }
 
-    async fn run_backup(&self, io: &Io, args: &BackupArgs, limit_ms: u64) -> Output {
+    pub(super) async fn run_backup(&self, io: &Io, args: &BackupArgs, limit_ms: u64) -> Output {
         self.run_tool(io, limit_ms, async |console| run_backup_on(io, args, console).await).await
     }
 
     /// Ends all processes and faults, and discards what is not durable.
-    fn shut_down(&self) -> CheckResult {
+    pub(super) fn shut_down(&self) -> CheckResult {
         let host = &self.dir.host;
         host.power_loss();
         host.drop_tasks();
@@ -162,15 +182,20 @@ impl Archive {
         };
         self.snapshots.clone_from(&content.catalog.snapshots);
         let is_recent =
-            |it: &Snapshot, now_ms: u64| keep_ms.is_none_or(|keep| it.time_ms + keep >= now_ms);
+            |time_ms: u64, now_ms: u64| keep_ms.is_none_or(|keep| time_ms + keep > now_ms);
         let Some(output) = outputs.iter().find(|it| it.is_success()) else { return Ok(None) };
         let newest_ms = self.snapshots.last().map_or(0, |it| it.time_ms);
         let now_ms =
             output.out.split_once("snapshot ").and_then(|it| split_time(it.1)).map_or(0, |it| it.0);
-        let mut older = self.snapshots.iter().rev().skip(1);
-        let is_right =
-            before.iter().all(|it| self.snapshots.contains(it) || !is_recent(it, newest_ms))
-                && (outputs.len() > 1 || older.all(|it| is_recent(it, now_ms.min(began_ms))));
+        // A snapshot must stay if the next one is inside the window. The snapshot of a second run may have come and gone.
+        let next_ms =
+            if outputs.len() > 1 { before.last().map_or(0, |it| it.time_ms) } else { newest_ms };
+        let mut pairs =
+            before.iter().zip(before.iter().skip(1).map(|it| it.time_ms).chain([next_ms]));
+        let mut later = self.snapshots.iter().skip(1);
+        let is_right = pairs
+            .all(|(it, next_ms)| self.snapshots.contains(it) || !is_recent(next_ms, newest_ms))
+            && (outputs.len() > 1 || later.all(|it| is_recent(it.time_ms, now_ms.min(began_ms))));
         output.require(is_right, "archive/snapshots", || {
             format!("{keep_ms:?} ms of {before:?}, not {:?}", self.snapshots)
         })?;
@@ -200,6 +225,7 @@ impl Archive {
             target: self.target(),
             dir: restored.dir.clone(),
             until,
+            at: None,
             accept_hole: false,
             buckets: None,
         };
@@ -247,7 +273,10 @@ impl Archive {
         let name = match self.store.as_ref().map(ObjectStore::state) {
             Some(mut stored) => {
                 let pieces = stored.listed_keys(MAIN).into_values().flatten();
-                let keys: Vec<_> = pieces.chain([MAIN, SPARE].map(str::to_owned)).collect();
+                let keys: Vec<_> = pieces
+                    .chain([MAIN, SPARE].map(str::to_owned))
+                    .chain(stored.list_keys(MAIN))
+                    .collect();
                 let key = pick(rng, &keys);
                 let mut bytes = stored.objects.remove(&key).unwrap_or_default().to_vec();
                 let at = to_usize(rng.below(bytes.len() as u64));

@@ -3,13 +3,13 @@
 //! An event may lose its content only if it is erased, or if its trim is final in the oldest snapshot of both catalogs.
 //! After a complete run it must have lost it, except for expired content of up to a tenth of a segment's stored size.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::archive::Archive;
 use super::catalog::{Catalog, MAIN, SPARE, Snapshot};
 use crate::history::SeenEvent;
 use crate::oracle::erased;
-use crate::oracle::removals::{EventState, Removals};
+use crate::oracle::removals::{EventState, Position, Removals};
 use crate::reader::LogReader;
 use crate::roles::files::DirView;
 use crate::roles::to_usize;
@@ -19,6 +19,7 @@ use crate::violation::{CheckResult, Violation, require};
 pub(super) struct ArchivedEvent {
     pub(super) event: SeenEvent,
     pub(super) is_note: bool,
+    is_compacted: bool,
     segment: u64,
 }
 
@@ -46,7 +47,10 @@ impl ArchiveContent {
                     Violation::new("backup", "archive/incomplete", detail)
                 })?;
                 let (is_note, segment) = (frame.is_note, frame.segment);
-                let archived = |event| ArchivedEvent { event, is_note, segment };
+                let archived = |event: SeenEvent| {
+                    let is_compacted = frame.compacted.contains(&event.sequence);
+                    ArchivedEvent { event, is_note, is_compacted, segment }
+                };
                 log.extend(frame.events.into_iter().map(archived));
             }
             let mut notes = log.iter().filter(|it| it.is_note && it.event.stream == "removals");
@@ -57,7 +61,7 @@ impl ArchiveContent {
         Ok(Self { catalog, logs, copied_removals })
     }
 
-    fn events(&self) -> impl Iterator<Item = &SeenEvent> {
+    pub(super) fn events(&self) -> impl Iterator<Item = &SeenEvent> {
         self.logs.iter().flatten().map(|it| &it.event)
     }
 
@@ -74,6 +78,24 @@ impl ArchiveContent {
             notes.try_for_each(|it| removals.add(bucket, &it.event))?;
         }
         Ok(move |event: &SeenEvent| removals.state(event.position(), u64::MAX))
+    }
+
+    /// Returns whether a compaction has dropped an event that `snapshot` shows, or without a snapshot any event.
+    /// It ignores the events in `except`.
+    pub(super) fn lacks_content(
+        &self,
+        snapshot: Option<&Snapshot>,
+        except: &BTreeSet<Position>,
+    ) -> CheckResult<bool> {
+        let then = self.event_states(snapshot)?;
+        let counts = snapshot.iter().flat_map(|it| &it.events).chain(std::iter::repeat(&u64::MAX));
+        let logs = self.logs.iter().zip(counts);
+        let mut events = logs.flat_map(|(log, count)| log.iter().take(to_usize(*count)));
+        Ok(events.any(|it| {
+            it.is_compacted
+                && !then(&it.event).is_trimmed()
+                && !except.contains(&it.event.position())
+        }))
     }
 
     /// Checks that each pair is an earlier and a later copy of an event, and that `snapshot` has lost no content
@@ -145,7 +167,9 @@ impl Archive {
                 sizes.insert(segment, pieces.map(|it| it.len()).sum());
             }
             unlisted.retain(|key, bytes| {
-                key.contains(".seg") || erased::find_marker(bytes, &words).is_some()
+                (key.contains(".list") && !stored.list_keys(MAIN).contains(key))
+                    || key.contains(".seg")
+                    || erased::find_marker(bytes, &words).is_some()
             });
             require(unlisted.is_empty(), "backup", "archive/left-over", || {
                 format!("{:?}", unlisted.keys())

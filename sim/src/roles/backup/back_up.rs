@@ -12,18 +12,24 @@ use sierradb_io::{Io, Prng};
 use sierradb_server::tool::run_backup_on;
 
 use super::archive::{Archive, DatabaseAccess};
+use super::archive_content::ArchiveContent;
 use super::catalog::{Catalog, MAIN, MAX_SNAPSHOTS, SPARE, Snapshot, segments};
 use super::console::{Output, OutputCapture, describes_snapshot, split_time};
 use super::corrupt::add_foreign_entries;
 use super::erasures;
 use super::machine::{self, RunConditions, ToolFault, ToolRun};
 use super::operator::{BackupHealth, FaultBaseline, Operator, has_bad_disks};
+use super::point::Claim;
 use super::snapshot;
 use crate::roles::files::DirView;
+use crate::roles::to_usize;
 use crate::violation::{CheckResult, require};
 
 /// How long the operator usually waits for a backup while the servers have faults.
 const TIMEOUT_MS: u64 = 4_000;
+
+/// No segment of a simulated backup is due for a re-read because of its age within this time.
+const REREAD_AGE_MS: u64 = 300_000;
 
 struct PreBackupState {
     start: FaultBaseline,
@@ -81,8 +87,7 @@ impl Operator<'_> {
     /// Updates the archive of the main servers, compares it with the model, and sometimes restores it.
     pub(super) async fn update_archive(&mut self, rng: &mut Prng) -> CheckResult {
         let (env, start, world) = (self.env, FaultBaseline::now(self.env), &self.env.ctx.world);
-        let kept = self.archive.take().filter(|(era, _)| *era == start.era);
-        let mut archive = kept.map_or_else(|| Archive::new(&env.host, rng), |it| it.1);
+        let mut archive = self.take_archive(rng);
         let access = DatabaseAccess {
             boot: &|host| env.boot(host),
             server: self.backup_args(&self.mirror, rng).server,
@@ -93,17 +98,52 @@ impl Operator<'_> {
         let content = archive.back_up(&access, rng.chance(1, 3), rng).await?;
         if let Some(content) = content.filter(|_| start.era == env.ctx.era()) {
             env.ctx.count("archives");
-            world.read_disks()?;
             let counts = Vec::from_iter(content.catalog.logs.iter().map(|it| it.events));
             snapshot::check_min_counts(&counts, &floors)?;
-            let mut events = content.logs.iter().flatten().filter(|it| !it.is_note);
-            events.try_for_each(|it| snapshot::check_event(world, &it.event))?;
+            self.check_archive(&mut archive, &content, &access, rng).await?;
             if rng.chance(1, 3) {
                 archive.restore(&access, rng).await?;
             }
         }
         self.archive = Some((start.era, archive));
         Ok(())
+    }
+
+    /// Returns the archive of the servers' current database.
+    pub(super) fn take_archive(&mut self, rng: &mut Prng) -> Archive {
+        let kept = self.archive.take().filter(|(era, _)| *era == self.env.ctx.era());
+        kept.map_or_else(|| Archive::new(&self.env.host, rng), |it| it.1)
+    }
+
+    /// Compares an archive's events with the model, and restores it to some points. The model of the order then checks
+    /// the archive's claims until the run ends.
+    pub(super) async fn check_archive(
+        &self,
+        archive: &mut Archive,
+        content: &ArchiveContent,
+        access: &DatabaseAccess<'_>,
+        rng: &mut Prng,
+    ) -> CheckResult {
+        let (ctx, era) = (&self.env.ctx, self.env.ctx.era());
+        ctx.world.read_disks()?;
+        let mut events = content.logs.iter().flatten().filter(|it| !it.is_note);
+        events.try_for_each(|it| snapshot::check_event(&ctx.world, &it.event))?;
+        archive.inherited.clone_from(&ctx.world.disk_log.borrow().removals.inherited);
+        let [restored, refused] = Box::pin(archive.restore_points(access, rng)).await?;
+        (0..restored).for_each(|_| ctx.count("restores to a point"));
+        (0..refused).for_each(|_| ctx.count("points refused"));
+        for Claim { last, counts } in archive.claims.iter().filter(|_| era == ctx.era()) {
+            let mut next = vec![0; ctx.world.partitions.into()];
+            for (log, count) in content.logs.iter().zip(counts) {
+                for it in log.iter().take(to_usize(*count)) {
+                    next.get_mut(usize::from(it.event.partition))
+                        .into_iter()
+                        .for_each(|it| *it += 1);
+                }
+            }
+            ctx.world.order.borrow_mut().add_claim(*last, &next);
+        }
+        ctx.world.check_order()
     }
 
     /// Takes the final backup, which must succeed because the faults have ended.
@@ -302,23 +342,40 @@ impl Operator<'_> {
                 || old.segment_len(*it).is_some()
                 || old.ends.get(usize::from(it.0)).is_some_and(|end| end.segment == it.1)
         };
-        let (mut turn, mut due): (Vec<_>, Vec<_>) = segments(&old.ends).partition(is_known);
+        // The turn of a segment that this run has begun passes without a read.
+        let is_new = |it: &(u16, u64)| !segments(&old.ends).any(|old| old == *it);
+        let (mut turn, mut due): (Vec<_>, Vec<_>) =
+            segments(&catalog.logs).partition(|it| is_new(it) || is_known(it));
         // Repairing a segment of unknown length records its length, which changes the order of re-reads.
         let is_turn_known = due.is_empty();
         let next = turn.partition_point(|it| *it <= old.last_reread());
+        let wrap = turn.last().copied();
         turn.rotate_left(next);
         let (mut bytes, mut last) = (0, old.last_reread());
         for file in turn.into_iter().filter(|_| is_turn_known || reread_bytes.is_none()) {
             if reread_bytes.is_none_or(|share| bytes < share) {
                 let end = catalog.logs.get(usize::from(file.0)).filter(|end| end.segment == file.1);
-                bytes += end.map_or(reference.segment(file).len() as u64, |end| end.end);
-                last = file;
-                due.push(file);
+                last = if Some(file) == wrap { (0, 0) } else { file };
+                if !is_new(&file) {
+                    bytes += end.map_or(reference.segment(file).len() as u64, |end| end.end);
+                    due.push(file);
+                }
             }
         }
         // The backup reports no verification progress for a segment whose first frame is corrupt.
-        let has_reread = last == catalog.last_reread()
-            && (output.verified_bytes().map_or(0, |it| it.1) == bytes || !corrupt.is_empty());
+        let verified = output.verified_bytes().map_or(0, |it| it.1);
+        let is_exact = last == catalog.last_reread() && (verified == bytes || !corrupt.is_empty());
+        // After a long jump of a clock, more segments may be due because of their age.
+        let since_ms = old
+            .snapshots
+            .iter()
+            .map(|it| it.time_ms)
+            .chain(old.fields.get("reread_since").and_then(|it| it.parse().ok()))
+            .next_back();
+        let now = output.out.split_once("snapshot ").and_then(|it| split_time(it.1));
+        let is_aged =
+            since_ms.zip(now).is_some_and(|(since_ms, now)| now.0 > since_ms + REREAD_AGE_MS);
+        let has_reread = is_exact || (is_aged && (verified >= bytes || !corrupt.is_empty()));
         output.require(has_reread || !is_turn_known, "reread", || {
             format!(
                 "{bytes} bytes to be re-read up to {last:?}, not {:?} up to {:?}",

@@ -71,7 +71,11 @@ impl LogEnd {
 
 impl Catalog {
     pub(super) fn read(mirror: &DirView, name: &str) -> Option<Self> {
-        let fields = decode(&mirror.file(name)?)?;
+        Self::parse(&mirror.file(name)?)
+    }
+
+    pub(super) fn parse(file: &[u8]) -> Option<Self> {
+        let fields = decode(file)?;
         let (mut logs, mut ends, mut snapshots) = (Vec::new(), Vec::new(), Vec::new());
         for bucket in 0..fields.get("bucket_count")?.parse::<u16>().ok()? {
             let log = LogEnd::parse(&fields, &format!("bucket.{bucket}"))?;

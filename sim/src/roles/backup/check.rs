@@ -11,13 +11,14 @@ use super::console::{Output, OutputCapture, describes_snapshot};
 use super::erasures;
 use super::machine::{self, RunConditions, ToolFault};
 use super::operator::{BackupHealth, Operator};
+use super::point;
 use super::reference::{CorruptSegment, HEADER_LEN};
 use crate::roles::files::{DirContents, DirView};
 use crate::violation::CheckResult;
 
 pub(super) fn check_args(mirror: &DirView) -> BackupArgs {
     let (target, server) = (mirror.dir.clone(), ServerArgs::default());
-    BackupArgs { target, rate: 32, keep: None, check: true, server }
+    BackupArgs { target, rate: 32, keep: None, check: true, follow: false, server }
 }
 
 /// Checks that the tool failed with the right error for a mirror that has no usable snapshot.
@@ -91,11 +92,13 @@ impl Operator<'_> {
             })?;
             good.extend(is_good.then_some(snapshot.time_ms));
         }
+        let has_range = lines.next_if(|it| point::parse_range(it).is_some()).is_some();
         let catalogs =
             if survey.catalogs.is_spare { &[MAIN][..] } else { &survey.catalogs.corrupt };
         if catalogs.is_empty() && survey.corrupt.is_empty() {
-            let is_sound =
-                output.is_success() && lines.eq(["sound: each of these snapshots can be restored"]);
+            let is_sound = output.is_success()
+                && has_range
+                && lines.eq(["sound: each of these snapshots can be restored"]);
             output.require(is_sound, "check/false-alarm", || "sound".to_owned())?;
             return Ok(Vec::new());
         }

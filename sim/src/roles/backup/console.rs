@@ -51,9 +51,9 @@ impl OutputCapture {
         Self { io: io.clone(), began, mirror, objects: None, out, err, reports }
     }
 
-    pub(super) fn finish(self, code: Option<u8>) -> Output {
-        let reports = self.reports.into_inner().unwrap_or_else(PoisonError::into_inner);
-        Output { code, out: self.out.into_text(), err: self.err.into_text(), reports }
+    pub(super) fn finish(&self, code: Option<u8>) -> Output {
+        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Output { code, out: self.out.text(), err: self.err.text(), reports }
     }
 }
 
@@ -72,8 +72,8 @@ impl ToolOutput for OutputCapture {
 
     fn on_report(&self, report: &Report) {
         let at = self.io.clock().now().since(self.began);
-        let catalog =
-            matches!(report, Report::Copying(_)).then(|| Catalog::read(&self.mirror, MAIN));
+        let catalog = matches!(report, Report::Copying(_) | Report::Snapshot(_))
+            .then(|| Catalog::read(&self.mirror, MAIN));
         let saved_events = catalog.flatten().map_or(0, |catalog| catalog.copied_events());
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         reports.push(CapturedReport { at, report: report.clone(), saved_events });

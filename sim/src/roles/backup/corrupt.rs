@@ -111,7 +111,7 @@ impl BackupMutation {
         let (snapshots, fields) = (&mut catalog.snapshots, &mut catalog.fields);
         let Some(first) = snapshots.first().cloned() else { return };
         if self == Self::OldRelease {
-            let newer = ["resume", "lengths", "reread", "removals", "unapplied"];
+            let newer = ["resume", "lengths", "reread", "closed", "removals", "unapplied"];
             fields.retain(|key, _| !newer.iter().any(|it| key.starts_with(it)));
         } else if self == Self::ManySnapshots {
             let mut older = Snapshot { events: vec![0; first.events.len()], ..first };

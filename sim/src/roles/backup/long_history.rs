@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::join;
 use sierradb_io::Prng;
 use sierradb_io::sim::{SimConfig, SimHost};
 use sierradb_protocol::Value;
@@ -14,8 +15,9 @@ use sierradb_server::tool::ServerArgs;
 use uuid::Uuid;
 
 use super::archive::{Archive, DatabaseAccess};
+use super::follow::{CATCH_UP_MS, ERASURE_MS, Follower, LAG_MS, holds_within};
 use crate::disks::DIR;
-use crate::oracle::erased::marker_of;
+use crate::oracle::erased::{erased_markers, marker_of};
 use crate::oracle::notes::manifest_flags;
 use crate::oracle::removals::REMOVABLE;
 use crate::reader::LogReader;
@@ -72,7 +74,19 @@ async fn run(host: SimHost, mut rng: Prng) -> CheckResult {
     let mut archive = Archive::new(&host, &mut rng);
     archive.check_refusals(&access).await?;
     for round in 0..ROUNDS {
-        history.run_round(round, &mut rng).await?;
+        if rng.chance(1, 3) {
+            let watch = async |follower: &Follower<'_>, rng: &mut Prng| {
+                let faults = &mut Prng::new(rng.next_u64());
+                join(history.run_round(round, rng), follower.disturb(2_500, faults)).await.0?;
+                history.missed_deadline(follower, buckets).await
+            };
+            Box::pin(archive.follow(&access, &mut rng, watch)).await?;
+        } else {
+            history.run_round(round, &mut rng).await?;
+        }
+        if rng.chance(1, 4) {
+            Box::pin(archive.restore_points(&access, &mut rng)).await?;
+        }
         if rng.chance(1, 2) {
             archive.back_up(&access, true, &mut rng).await?;
         }
@@ -105,6 +119,25 @@ impl History {
             format!("{open} files are open")
         })?;
         Ok(reply)
+    }
+
+    /// Returns the first deadline that `backup --follow` misses.
+    async fn missed_deadline(
+        &mut self,
+        follower: &Follower<'_>,
+        buckets: u16,
+    ) -> CheckResult<Option<&'static str>> {
+        let (dir, mut logs) = (DirView::new(&self.host, DIR), Vec::<Vec<_>>::new());
+        for (limit_ms, deadline) in [(CATCH_UP_MS, "catching up"), (LAG_MS, "copying an append")] {
+            self.request("EAPPEND other E").await?;
+            logs = (0..buckets).map(|it| dir.durable().events(it).collect()).collect();
+            let floors = Vec::from_iter(logs.iter().map(|it| it.len() as u64));
+            if !holds_within(limit_ms, || follower.covers(&floors)).await {
+                return Ok(Some(deadline));
+            }
+        }
+        let words = erased_markers(logs.iter().flatten());
+        Ok((!holds_within(ERASURE_MS, || follower.lacks(&words)).await).then_some("erasing"))
     }
 
     /// Appends about two segments, removes events of earlier rounds, and reads while the server rewrites its files.

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::catalog::{MAIN, SPARE};
 use super::reference::HEADER_LEN;
 use crate::reader::compacted;
-use crate::roles::files::{DirView, decode, parse_numbers};
+use crate::roles::files::{DirView, TextFields, decode, parse_numbers};
 use crate::roles::{pick, to_usize};
 
 /// The error of a request during an outage.
@@ -55,9 +55,21 @@ impl ObjectStore {
 }
 
 impl StoreState {
+    fn fields(&self, key: &str) -> TextFields {
+        self.objects.get(key).and_then(|it| decode(it)).unwrap_or_default()
+    }
+
+    /// Returns the keys of both copies of the piece list that a catalog names, if it names one.
+    pub(super) fn list_keys(&self, catalog: &str) -> Vec<String> {
+        let name = parse_numbers(&self.fields(catalog), "list");
+        let Some(&[epoch, id, _]) = name.as_deref() else { return Vec::new() };
+        (0..2).map(|copy| format!("buckets/lists/{copy}-{epoch}-{id:016x}.list")).collect()
+    }
+
     /// Returns the keys of the pieces that a catalog lists, by bucket and segment.
     pub(super) fn listed_keys(&self, catalog: &str) -> BTreeMap<(u16, u64), Vec<String>> {
-        let fields = self.objects.get(catalog).and_then(|it| decode(it)).unwrap_or_default();
+        let sources = self.list_keys(catalog).into_iter().chain([catalog.to_owned()]);
+        let fields: TextFields = sources.flat_map(|it| self.fields(&it)).collect();
         let segment = |key: &String| {
             let (bucket, number) = key.strip_prefix("pieces.")?.split_once('.')?;
             let name = |[epoch, id, ..]: &[u64; 5]| {
@@ -108,8 +120,8 @@ impl StoreState {
     }
 
     fn check_pieces_exist(&mut self) {
-        let mut keys =
-            [MAIN, SPARE].into_iter().flat_map(|it| self.listed_keys(it).into_values()).flatten();
+        let needed = |it| self.listed_keys(it).into_values().flatten().chain(self.list_keys(it));
+        let mut keys = [MAIN, SPARE].map(needed).into_iter().flatten();
         if let Some(key) = keys.find(|it| !self.objects.contains_key(it) && !self.lost.contains(it))
         {
             self.violation.get_or_insert(format!("a catalog lists {key}, which does not exist"));

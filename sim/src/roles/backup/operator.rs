@@ -184,7 +184,7 @@ impl<'a> Operator<'a> {
     /// Returns the arguments for restoring the current backup into `dir`, without `--accept-hole`.
     pub(super) fn restore_args(&self, dir: &DirView, until: Option<u64>) -> RestoreArgs {
         let (target, dir) = (self.mirror.dir.clone(), dir.dir.clone());
-        RestoreArgs { target, dir, until, accept_hole: false, buckets: None }
+        RestoreArgs { target, dir, until, at: None, accept_hole: false, buckets: None }
     }
 
     /// Returns the arguments for a backup into `target` from a random cluster member.
@@ -193,7 +193,14 @@ impl<'a> Operator<'a> {
         let (user, password) = self.env.ctx.login.clone().unzip();
         let server = ServerArgs { server: Some(address), user, password, ..ServerArgs::default() };
         let rate = pick(rng, &[0, 1, 1, 2, 32]);
-        BackupArgs { target: target.dir.clone(), rate, keep: None, check: false, server }
+        BackupArgs {
+            target: target.dir.clone(),
+            rate,
+            keep: None,
+            check: false,
+            follow: false,
+            server,
+        }
     }
 
     /// Cuts the power to discard unsynced data, then applies `change` to the backup directory.

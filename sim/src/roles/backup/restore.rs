@@ -17,7 +17,7 @@ use super::erasures;
 use super::machine::{self, RunConditions, ToolFault, ToolRun};
 use super::operator::{BackupHealth, Operator};
 use super::reference::ReferenceLogs;
-use super::{salvage, split};
+use super::{point, salvage, split};
 use crate::disks::DIR;
 use crate::oracle::notes::manifest_flags;
 use crate::reader::{read_bucket_state, segment_name};
@@ -53,6 +53,10 @@ impl Operator<'_> {
         args.buckets = buckets;
         args.accept_hole =
             buckets.is_none() && rng.chance(if survey.corrupt.is_empty() { 1 } else { 3 }, 4);
+        if let Some(catalog) = survey.intact_catalog().filter(|_| rng.chance(1, 3)) {
+            args.at = point::random_point(self.reference_logs(&catalog.database), catalog, rng);
+            (args.until, args.accept_hole) = (None, false);
+        }
         // A restore cannot work without directory syncs, so replace the `NoDirectorySync` fault with a kill.
         let tool_fault =
             if tool_fault == ToolFault::NoDirectorySync { ToolFault::Kill } else { tool_fault };
@@ -62,7 +66,7 @@ impl Operator<'_> {
         require(kept == foreign.len(), "backup", "foreign-files", || {
             format!("{:?}", target.file_names())
         })?;
-        if is_complete && survey.corrupt.is_empty() && rng.chance(1, 3) {
+        if is_complete && survey.corrupt.is_empty() && args.at.is_none() && rng.chance(1, 3) {
             self.restore_again(args, &target, snapshots, rng).await?;
         }
         target.remove_files();
@@ -153,6 +157,15 @@ impl Operator<'_> {
                 }
                 return Ok(false);
             };
+            let reference = self.reference_logs(&catalog.database);
+            let at_point = args.at.map(|it| point::snapshot_at(reference, catalog, it));
+            let snapshot = at_point.as_ref().unwrap_or(snapshot);
+            // `point` checks exactly which points a backup with dropped content refuses.
+            let may_refuse = self.env.spec().has_removals()
+                || snapshot.time_ms > point::last_restorable_ms(reference, catalog);
+            if at_point.is_some() && may_refuse && point::is_refused(output) {
+                return Ok(false);
+            }
             let job = RestoreJob { args, target, health: &survey, catalog, snapshot };
             if output.is_success() {
                 self.operations.1 = operations;
@@ -244,7 +257,7 @@ impl Operator<'_> {
             salvage::check(job, &self.mirror, &target, reference)?
         } else if let Some(count) = job.args.buckets {
             self.env.ctx.count("restores with more buckets");
-            split::check_logs(job, &target, reference, count)?;
+            split::check_logs(catalog, snapshot, &target, reference, count)?;
             salvage::LostEvents::none(job, reference)
         } else {
             check_logs(job, &target, reference)?;
@@ -386,7 +399,9 @@ fn require_no_snapshot(survey: &BackupHealth, output: &Output) -> CheckResult {
         return require_no_backup(survey, output);
     };
     let told = output.err.split_once("was taken at ");
-    let told = told.map(|(_, it)| parse_time(it.trim_end_matches(['.', '\n'])));
+    let told = told.map(|(_, it)| {
+        parse_time(it.split([' ', '\n']).next().unwrap_or(it).trim_end_matches('.'))
+    });
     let is_right =
         output.failed_with(3, "no snapshot at or before") && told == Some(Ok(first.time_ms));
     output.require(is_right, "too-early", || format!("the time of {first:?}"))
@@ -425,7 +440,8 @@ fn check_logs(job: &RestoreJob<'_>, target: &DirView, reference: &ReferenceLogs)
 }
 
 fn check_output(job: &RestoreJob<'_>, output: &Output, loss: &salvage::LostEvents) -> CheckResult {
-    let prefix = format!("{} holds the snapshot ", job.target.dir.display());
+    let kind = if job.args.at.is_some() { "moment" } else { "snapshot" };
+    let prefix = format!("{} holds the {kind} ", job.target.dir.display());
     let (losses, rest) = output.out.split_once(&prefix).unwrap_or_default();
     let line = rest.lines().next().unwrap_or_default();
     let suffix = loss.check_output(losses, output)?;

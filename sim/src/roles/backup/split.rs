@@ -8,31 +8,31 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use sierradb_io::Prng;
 
+use super::catalog::{Catalog, Snapshot};
 use super::reference::{Frame, ReferenceLogs};
-use super::restore::{RestoreJob, database_options};
+use super::restore::database_options;
 use crate::history::SeenEvent;
 use crate::reader::{LogReader, read_bucket_state, read_varint};
 use crate::roles::files::DirView;
-use crate::spec::RunSpec;
 use crate::violation::{CheckResult, require};
 
-pub(super) fn random_bucket_count(spec: &RunSpec, rng: &mut Prng) -> Option<u16> {
-    let (old, partitions) = (spec.settings.buckets, spec.settings.partitions);
+pub(super) fn random_bucket_count(old: u16, partitions: u16, rng: &mut Prng) -> Option<u16> {
     let is_possible = |new: &u16| new.is_multiple_of(old) && partitions.is_multiple_of(*new);
     rng.pick(&(old + 1..=partitions).filter(is_possible).collect::<Vec<_>>()).copied()
 }
 
 pub(super) fn check_logs(
-    job: &RestoreJob<'_>,
+    catalog: &Catalog,
+    snapshot: &Snapshot,
     target: &DirView,
     reference: &ReferenceLogs,
     count: u16,
 ) -> CheckResult {
-    let sizes = database_options(job.catalog);
+    let sizes = database_options(catalog);
     let partitions_of = |bucket: u16, count: u16| -> Vec<u16> {
         (bucket % count..sizes.partition_count).step_by(count.into()).collect()
     };
-    let sources = reference.logs.iter().zip(&job.snapshot.events).cycle();
+    let sources = reference.logs.iter().zip(&snapshot.events).cycle();
     for (bucket, (log, events)) in (0..count).zip(sources) {
         let (files, mut reader) = (target.bucket(bucket), LogReader::new(bucket));
         let (notes, found): (Vec<_>, Vec<_>) =

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use sierradb::backup::{BackupError, Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
-use sierradb_io::{Io, Mono};
+use sierradb_io::{Io, Mono, mutant};
 use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
@@ -179,7 +179,12 @@ impl Origin for RemoteSource<'_> {
             _ => AnyCommand::Base(Command::EBackup(EBackup::Moment)),
         };
         let reply = self.request(&question).await.map_err(to_backup_error)?;
-        decode_cut(&reply).map_err(|_| unexpected_reply())
+        let mut cut = decode_cut(&reply).map_err(|_| unexpected_reply())?;
+        if let Some(closed) = cut.closed.as_mut().filter(|_| mutant!(self.io, closed_by_wall_clock))
+        {
+            closed.time_ns = closed.time_ns.max(closed.wall_ms.saturating_mul(1_000_000));
+        }
+        Ok(cut)
     }
 
     async fn record_backup(&mut self, moment: &Moment) {
