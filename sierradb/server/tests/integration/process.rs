@@ -235,6 +235,14 @@ impl Process {
         self.log()[self.log_offset..].lines().map(without_time).collect()
     }
 
+    /// Waits for a subcommand to exit with `code`, and returns all its output.
+    #[track_caller]
+    pub(crate) fn tool_exits(&mut self, code: i32) -> String {
+        let status = eventually("the exit", || self.child.try_wait().unwrap());
+        assert_eq!(status.code(), Some(code), "{}", self.log());
+        self.log()
+    }
+
     /// Waits for the server to exit with code 1, and asserts that it has logged `text`.
     #[track_caller]
     pub(crate) fn fails_with(&mut self, text: &str) {

@@ -120,8 +120,8 @@ fn a_followed_cluster_is_restored_to_any_moment_after_the_loss_of_a_node_and_of_
     until(|| has_text(&dir.join("backup"), "second-39"));
     write(&mut client, "third");
     tool.signal("TERM");
-    let said = tool.exits(0).concat();
-    assert!(said.contains("retrying") && said.contains("holds the snapshot"), "{said}");
+    let said = tool.tool_exits(0);
+    assert!(said.contains("retrying") && said.contains("stopped; backup holds"), "{said}");
 
     let all = read_ordered(addrs[1]);
     drop(cluster);
@@ -171,5 +171,6 @@ fn a_continuous_backup_ends_at_once_for_a_mistake_and_warns_of_a_missing_permiss
     let mut tool = Process::spawn(&mut command(dir, &Vec::from_iter(line.split(' '))));
     tool.read_log_until("+ebackup|done");
     run(dir, &line).exits(3).says("in use");
-    tool.stop();
+    tool.signal("INT");
+    tool.tool_exits(0);
 }

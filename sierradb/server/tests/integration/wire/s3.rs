@@ -197,7 +197,7 @@ fn a_run_copies_and_deletes_all_it_can_before_it_fails_for_an_undeletable_object
         shop.server.resp3().call(&format!("EERASE STREAM {stream}"));
         shop.back_up(gateway).exits(3).says(&locked).says("snapshot is complete, but 1 obsolete");
     }
-    shop.restore(gateway).exits(0).says(": 5 events");
+    shop.restore(gateway).exits(0).says(": 7 events"); // with two notices and three notes
     shop.back_up(shop.s3.port).exits(0);
     assert!(!shop.s3.pieces().contains(&locked));
 }
@@ -222,7 +222,7 @@ fn a_continuous_backup_outlives_an_outage_of_s3_and_yields_to_another_run() {
 
     until(|| !shop.back_up(shop.s3.port).text().contains("another backup run"));
     shop.server.resp3().store("EAPPEND orders Paid");
-    assert!(follower.exits(3).concat().contains("another backup run"));
+    assert!(follower.tool_exits(3).contains("another backup run"));
     shop.restore(shop.s3.port).exits(0).says(": 2 events");
 }
 
