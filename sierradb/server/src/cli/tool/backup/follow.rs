@@ -94,6 +94,7 @@ async fn follow_with_retries(
     let (mut was_superseded, mut is_announced) = (false, false);
     loop {
         let (mut has_snapshot, began) = (false, io.clock().now());
+        meter.restart();
         let on_report = &mut |report| match report {
             Report::Snapshot(ref moment) => {
                 console.on_report(&report);

@@ -99,6 +99,12 @@ impl<'a> ProgressDisplay<'a> {
         self.printer()(&text);
     }
 
+    /// Forgets the current stage, so that the time before a retry does not count in the estimate.
+    pub(super) fn restart(&mut self) {
+        let now = self.io.clock().now();
+        (self.stage, self.next_line_at) = (("", now, now), now + FIRST_LINE_AFTER);
+    }
+
     /// Removes the bar.
     pub(super) fn clear(&self) {
         self.bar.finish_and_clear();
