@@ -126,10 +126,10 @@ fn a_folder_marker_and_the_test_object_of_a_killed_run_count_as_an_empty_prefix(
 }
 
 #[test]
-fn frequent_runs_leave_few_pieces_and_a_full_segment_becomes_one() {
+fn the_small_pieces_of_frequent_runs_become_one_when_their_segment_is_full() {
     simulated(1, async |mut world| {
         let store = MemoryStore::default();
-        for (events, pieces) in [(1, 1), (1, 1), (6, 1), (1, 2), (1, 2), (3, 1), (3, 2)] {
+        for (events, pieces) in [(1, 1), (1, 2), (6, 3), (1, 4), (1, 5), (3, 6), (3, 2)] {
             append_text(&mut world, events).await;
             assert_eq!(repairs(&store.back_up(&world, None).await), 0);
             assert_eq!(store.pieces().len(), pieces, "with {} events", world.events.len());
@@ -149,7 +149,7 @@ fn a_corrupt_piece_that_a_merge_finds_is_repaired_in_the_same_run() {
         let mut bytes = store.all()[&key].to_vec();
         bytes[4_110] ^= 1;
         store.all().insert(key, bytes.into());
-        append_text(&mut world, 4).await;
+        append_text(&mut world, 15).await; // fills the segment
         assert_eq!(repairs(&store.back_up(&world, None).await), 1);
         store.check(&world).await;
     });
@@ -223,7 +223,7 @@ fn frames_of_an_interrupted_run_are_dropped_if_the_database_has_lost_them() {
         world.roll_back(&saved).await;
         append_text(&mut world, 3).await;
         assert_eq!(repairs(&store.back_up(&world, None).await), 0);
-        assert_eq!(store.pieces().len(), 1);
+        assert_eq!(store.pieces().len(), 2);
         store.check(&world).await;
     });
 }
