@@ -230,27 +230,39 @@ fn a_bucket_accepts_appends_after_a_shorter_copy_has_replaced_its_corrupt_log() 
 
 #[test]
 fn a_truncated_log_that_no_copy_replaces_still_refuses_appends() {
-    let (_, disks) = cluster(0);
-    sierradb_io::sim::run(0, |host| async move {
-        put_directories(&host, &disks);
-        let (io, dir) = (host.boot(), Path::new("/1"));
-        QuorumRecovery::open(&io, dir, &[]).await.unwrap().close().await;
-        let is_segment = |path: &PathBuf| {
-            path.starts_with("/1/buckets/00000") && path.extension().is_some_and(|it| it == "seg")
-        };
-        let segments = host.files().into_iter().map(|it| it.0).filter(is_segment);
-        let images = segments.map(|path| (path.clone(), host.durable_image(path).unwrap()));
-        let (last, mut bytes) =
-            images.filter(|it| it.1.iter().any(|byte| *byte != 0)).max().unwrap();
-        // With only a header and no checkpoint, nothing but the commit index reveals the loss.
-        bytes[4_096..].fill(0);
-        host.put_file(&last, &bytes);
-        host.put_file(last.with_extension("ckp"), &[]);
-        let recovery = QuorumRecovery::open(&io, dir, &[]).await.unwrap();
-        assert!(recovery.plan()[0].ends_in_corruption);
-        let integrity = recovery.verify(&mut |_| {}).await.unwrap();
-        recovery.run(&integrity, &mut |_| {}).await.unwrap();
-        let database = Database::open_with(io, dir, options()).await.unwrap();
-        database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap_err();
-    });
+    // This returns false, without a check, if the last segment of the run has no committed entry to lose.
+    let check = |seed| {
+        let (_, disks) = cluster(seed);
+        sierradb_io::sim::run(0, |host| async move {
+            put_directories(&host, &disks);
+            let (io, dir) = (host.boot(), Path::new("/1"));
+            let intact = QuorumRecovery::open(&io, dir, &[]).await.unwrap();
+            let committed = intact.plan()[0].committed;
+            intact.close().await;
+            let is_segment = |path: &PathBuf| {
+                path.starts_with("/1/buckets/00000")
+                    && path.extension().is_some_and(|it| it == "seg")
+            };
+            let segments = host.files().into_iter().map(|it| it.0).filter(is_segment);
+            let images = segments.map(|path| (path.clone(), host.durable_image(path).unwrap()));
+            let (last, mut bytes) =
+                images.filter(|it| it.1.iter().any(|byte| *byte != 0)).max().unwrap();
+            // With only a header and no checkpoint, nothing but the commit index reveals the loss.
+            bytes[4_096..].fill(0);
+            host.put_file(&last, &bytes);
+            host.put_file(last.with_extension("ckp"), &[]);
+            let recovery = QuorumRecovery::open(&io, dir, &[]).await.unwrap();
+            if recovery.plan()[0].last >= committed {
+                recovery.close().await;
+                return false;
+            }
+            assert!(recovery.plan()[0].ends_in_corruption);
+            let integrity = recovery.verify(&mut |_| {}).await.unwrap();
+            recovery.run(&integrity, &mut |_| {}).await.unwrap();
+            let database = Database::open_with(io, dir, options()).await.unwrap();
+            database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap_err();
+            true
+        })
+    };
+    assert!((0..8).any(check));
 }
