@@ -224,7 +224,7 @@ fn turmoil_builder(spec: &RunSpec) -> turmoil::Builder {
         .rng_seed(spec.seed)
         .epoch(std::time::SystemTime::UNIX_EPOCH + ms(1_767_225_600_000))
         .tick_duration(ms(settings.tick_ms))
-        .simulation_duration(Duration::from_secs(3_600))
+        .simulation_duration(Duration::MAX) // each phase has its own limit, which grows with the data
         .min_message_latency(ms(settings.latency_min_ms))
         .max_message_latency(ms(settings.latency_max_ms))
         .tcp_capacity(65_536)
