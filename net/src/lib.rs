@@ -25,8 +25,8 @@ mod tls;
 pub use budget::{OutputBudget, OutputLease};
 pub use connection::{Connection, IoEvent, ReadMode};
 pub use link::{
-    ForeignDial, ForeignNode, LinkOptions, LinkPort, Links, ProbeError, host_and_port, multiaddr,
-    socket_addr,
+    Candidate, DirectoryState, ForeignDial, ForeignNode, LinkOptions, LinkPort, Links, ProbeError,
+    Visited, host_and_port, multiaddr, socket_addr,
 };
 #[cfg(feature = "libp2p")]
 pub use link::{MdnsMode, P2pOptions};

@@ -75,6 +75,14 @@ impl Links {
         self.shared.foreign_dials.borrow().is_some()
     }
 
+    /// Returns the address of the last member of a cluster that has connected.
+    pub fn last_caller(&self) -> Option<String> {
+        match &*self.shared.foreign_dials.borrow() {
+            Some(ForeignDial::ForMember { from, .. }) if !from.is_empty() => Some(from.clone()),
+            _ => None,
+        }
+    }
+
     /// Waits for an incoming connection from another cluster that satisfies `is_wanted`.
     pub async fn wait_foreign_dial(&self, is_wanted: impl Fn(&ForeignDial) -> bool) -> ForeignDial {
         let mut calls = self.shared.foreign_dials.subscribe();

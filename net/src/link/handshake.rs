@@ -32,6 +32,48 @@ pub(super) struct Greeting {
     /// The node id that the sender expected to reach. Set only if the dialed address turned out to be outside its
     /// cluster.
     pub(super) expects: Option<NodeId>,
+    pub(super) candidate: Option<Candidate>,
+}
+
+/// What a server without a node id tells others, so that they can decide whether to create a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Candidate {
+    /// The server's index, if it is one of the founders.
+    pub founder: Option<u16>,
+    /// The state of its data directory.
+    pub directory: DirectoryState,
+}
+
+/// The state of a data directory that is not a member of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirectoryState {
+    /// It holds no events.
+    Empty,
+    /// It holds a restored database, or that of a single server.
+    HasEvents,
+    /// It has met a cluster, or has belonged to one.
+    KnowsCluster,
+}
+
+impl Candidate {
+    fn encode(self, out: &mut BytesMut) {
+        out.put_u16_le(self.founder.unwrap_or(u16::MAX));
+        out.put_u8(match self.directory {
+            DirectoryState::Empty => 0,
+            DirectoryState::HasEvents => 1,
+            DirectoryState::KnowsCluster => 2,
+        });
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let founder = Some(bytes.try_get_u16_le().ok()?).filter(|index| *index != u16::MAX);
+        let directory = match bytes.try_get_u8().ok()? {
+            0 => DirectoryState::Empty,
+            1 => DirectoryState::HasEvents,
+            _ => DirectoryState::KnowsCluster, // an unknown state must not allow a new cluster
+        };
+        Some(Self { founder, directory })
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +108,7 @@ impl Greeting {
         out.put_u16_le(self.listen.port());
         out.put_u8(u8::from(self.is_waiting));
         out.put_u32_le(self.expects.map_or(0, |node| node.0));
+        self.candidate.into_iter().for_each(|candidate| candidate.encode(&mut out));
         out.freeze()
     }
 
@@ -84,7 +127,8 @@ impl Greeting {
         let listen = SocketAddr::new(ip, bytes.get_u16_le());
         let is_waiting = bytes.try_get_u8().is_ok_and(|byte| byte == 1);
         let expects = bytes.try_get_u32_le().ok().filter(|node| *node != 0).map(NodeId);
-        Ok(Self { cluster, node, boot_id, listen, is_waiting, expects })
+        let candidate = Candidate::decode(bytes);
+        Ok(Self { cluster, node, boot_id, listen, is_waiting, expects, candidate })
     }
 
     /// Checks that `peer` belongs to the same cluster and is not another process with our node id.
@@ -116,6 +160,7 @@ mod tests {
             listen,
             is_waiting: false,
             expects: None,
+            candidate: None,
         };
         let check = |bytes: &[u8]| Greeting::decode(bytes).and_then(|peer| own.check_peer(peer));
         let peer = Greeting { node: NodeId(2), ..own };
@@ -123,6 +168,12 @@ mod tests {
         assert_eq!(check(&peer.encode()[..MIN_GREETING_LEN]), Ok(peer), "as 0.4.0 greets");
         let waiting = Greeting { is_waiting: true, expects: Some(NodeId(1)), ..peer };
         assert_eq!(check(&waiting.encode()), Ok(waiting));
+        for (founder, directory) in
+            [(Some(2), DirectoryState::HasEvents), (None, DirectoryState::KnowsCluster)]
+        {
+            let founding = Greeting { candidate: Some(Candidate { founder, directory }), ..peer };
+            assert_eq!(check(&founding.encode()), Ok(founding));
+        }
         let stranger = Greeting { cluster: 8, ..peer };
         assert_eq!(check(&stranger.encode()), Err(GreetingError::Cluster));
         let twin = Greeting { boot_id: 6, ..own };

@@ -15,7 +15,7 @@ use super::dial::{DialClaim, KnownAddresses, RedialPolicy};
 use super::foreign::{ForeignNode, ForeignNodes};
 use super::foreign_dials::{ForeignDials, LogThrottle};
 use super::frame::Kind;
-use super::handshake::{ANY_MEMBER, Greeting, GreetingError};
+use super::handshake::{ANY_MEMBER, Candidate, Greeting, GreetingError};
 use super::introduction::dial_address;
 use super::session;
 use super::state::{ConnectionInfo, LinkTable};
@@ -46,6 +46,7 @@ pub(super) struct LinkContext {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) own: Greeting,
     is_waiting: AtomicBool,
+    candidate: Mutex<Option<Candidate>>,
     state: Mutex<LinkTable>,
     pub(super) known: KnownAddresses,
     /// Limits the number of peer connections that are waiting because another process is connected with the same node
@@ -73,6 +74,11 @@ impl Links {
     /// Returns the seeds at which a node outside this cluster has recently answered.
     pub fn foreign_seeds(&self) -> Vec<(String, ForeignNode)> {
         self.shared.foreign.seeds(&self.shared.io)
+    }
+
+    /// Sets what this [unassigned](Self::UNASSIGNED) process tells its [visitors](Self::visit).
+    pub fn announce(&self, candidate: Candidate) {
+        *self.shared.candidate.lock().unwrap_or_else(PoisonError::into_inner) = Some(candidate);
     }
 
     /// Listens for other nodes on plain sockets, and connects to the seeds.
@@ -109,12 +115,21 @@ impl Links {
         boot_id: u64,
     ) -> Self {
         let (cluster, node, listen) = (options.cluster, options.node, transport.listen_addr());
-        let own = Greeting { cluster, node, boot_id, listen, is_waiting: false, expects: None };
+        let own = Greeting {
+            cluster,
+            node,
+            boot_id,
+            listen,
+            is_waiting: false,
+            expects: None,
+            candidate: None,
+        };
         let shared = Arc::new(LinkContext {
             io,
             transport,
             own,
             is_waiting: AtomicBool::new(false),
+            candidate: Mutex::default(),
             state: Mutex::default(),
             known: KnownAddresses::default(),
             id_conflicts: Semaphore::new(LINK_MAX_ID_CONFLICTS),
@@ -285,7 +300,8 @@ impl LinkContext {
     ) -> Result<Option<(Greeting, ConnectionInfo, Option<DialClaim<'_>>)>, session::CloseReason>
     {
         let is_waiting = self.is_waiting.load(Ordering::Relaxed);
-        let own = Greeting { is_waiting, ..self.own };
+        let candidate = *self.candidate.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = Greeting { is_waiting, candidate, ..self.own };
         match maker {
             Initiator::Local(address, policy, known) => {
                 let peer = session::read_greeting(stream).await?;

@@ -3,6 +3,7 @@
 //! A node [dials](dial) its seeds, the last known address of each member, and addresses that it learns from mDNS or from
 //! another node's [introduction]. A connection is plain TCP ([`transport`]), or is secured by the Noise handshake of libp2p.
 //! Both sides then send a greeting ([`handshake`]), after which the [`session`] carries checksummed [frames](frame).
+//! A server that is not a member yet can [`visit`] a node.
 //!
 //! # Invariants
 //!
@@ -31,13 +32,16 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod visit;
 
 pub use address::{host_and_port, multiaddr, socket_addr};
 #[cfg(feature = "libp2p")]
 pub use discovery::MdnsMode;
 pub use foreign::ForeignNode;
 pub use foreign_dials::{ForeignDial, ProbeError};
+pub use handshake::{Candidate, DirectoryState};
 pub use links::{LinkOptions, Links};
 #[cfg(feature = "libp2p")]
 pub use p2p::P2pOptions;
 pub use transport::LinkPort;
+pub use visit::Visited;

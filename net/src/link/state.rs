@@ -377,6 +377,7 @@ mod tests {
             listen,
             is_waiting: false,
             expects: None,
+            candidate: None,
         }
     }
 

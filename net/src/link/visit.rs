@@ -1,0 +1,94 @@
+//! Asks the node at an address what it is, without becoming its peer.
+//!
+//! A server with a new data directory visits its seeds before it knows its own node id. A node sends its first message on
+//! every new link, so the visitor connects under a random id that no member can have, reads that message and disconnects.
+//! It announces no port, so other nodes never dial it. This also works with earlier releases.
+
+use std::net::SocketAddr;
+
+use bytes::{Bytes, BytesMut};
+use sierradb_io::{Class, NodeId, Stream};
+use tokio::io::AsyncReadExt;
+
+use super::foreign_dials::ProbeError;
+use super::frame::{self, Kind};
+use super::handshake::{Candidate, Greeting};
+use super::links::Links;
+use super::session::{self, CloseReason};
+use super::transport::DialError;
+use crate::limits::{LINK_DIAL_TIMEOUT, LINK_READ_MIN_BYTES};
+
+/// The bit that is set in the node id of a visitor.
+const VISITOR_BIT: u32 = 1 << 30;
+
+/// What a visit has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Visited {
+    /// This process.
+    Own,
+    /// A server that has no node id yet.
+    Unassigned {
+        /// The cluster id in its greeting.
+        cluster: u128,
+        /// What it has [announced](Links::announce).
+        candidate: Option<Candidate>,
+    },
+    /// A node, and the first message that it has sent.
+    Node(NodeId, Bytes),
+}
+
+impl Links {
+    /// Returns the addresses that `seed` stands for, which are none if its name does not resolve.
+    pub async fn resolve_seed(&self, seed: &str) -> Vec<String> {
+        match self.shared.transport.resolve(seed) {
+            Some(found) => found.await.unwrap_or_default(),
+            None => vec![seed.to_owned()],
+        }
+    }
+
+    /// Asks the server at `address` what it is.
+    ///
+    /// # Errors
+    /// Fails with [`ProbeError::Unreachable`] if nothing answers, and with [`ProbeError::Handshake`] if a server answers
+    /// but does not identify itself.
+    pub async fn visit(&self, address: &str) -> Result<Visited, ProbeError> {
+        let (io, own) = (&self.shared.io, self.shared.own);
+        let mut stream =
+            match io.timeout(LINK_DIAL_TIMEOUT, self.shared.transport.connect(address)).await {
+                Some(Ok(wire)) => wire.stream,
+                Some(Err(DialError::Own)) => return Ok(Visited::Own),
+                Some(Err(DialError::Handshake(cause))) => return Err(ProbeError::Handshake(cause)),
+                Some(Err(DialError::Failed(cause))) => return Err(ProbeError::Unreachable(cause)),
+                None => return Err(ProbeError::Unreachable("timed out".to_owned())),
+            };
+        let visited = io.timeout(LINK_DIAL_TIMEOUT, identify(&mut stream, own)).await;
+        visited.unwrap_or_else(|| Err("timed out".to_owned())).map_err(ProbeError::Handshake)
+    }
+}
+
+async fn identify(stream: &mut Box<dyn Stream>, own: Greeting) -> Result<Visited, CloseReason> {
+    let peer = session::read_greeting(stream).await?;
+    if (peer.boot_id, peer.node) == (own.boot_id, own.node) {
+        return Ok(Visited::Own);
+    }
+    if peer.node == Links::UNASSIGNED {
+        // Without a greeting, the peer would take this process for a member that runs an older release.
+        session::send_greeting(stream, Greeting { node: Links::UNASSIGNED, ..own }).await?;
+        return Ok(Visited::Unassigned { cluster: peer.cluster, candidate: peer.candidate });
+    }
+    let random = u32::try_from(own.boot_id % u64::from(VISITOR_BIT)).unwrap_or(0);
+    let (node, listen) = (NodeId(VISITOR_BIT | random), SocketAddr::new(own.listen.ip(), 0));
+    let visitor = Greeting { cluster: peer.cluster, node, listen, is_waiting: true, ..own };
+    session::send_greeting(stream, visitor).await?;
+    let mut bytes = BytesMut::new();
+    loop {
+        match frame::take_frame(&mut bytes).map_err(|error| error.to_string())? {
+            Some((Kind::Message(Class::Rpc), body)) => return Ok(Visited::Node(peer.node, body)),
+            Some(_) => continue,
+            None => bytes.reserve(LINK_READ_MIN_BYTES),
+        }
+        if stream.read_buf(&mut bytes).await.map_err(|error| error.to_string())? == 0 {
+            return Err("the peer closed the connection".to_owned());
+        }
+    }
+}
