@@ -9,11 +9,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down, unreachable or still starting. Check its log."
       - alert: SierraDBNodeLost
-        expr: sierradb_node_up == 0
+        expr: sierradb_node_up == 0 unless sierradb_node_drained == 1
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} cannot reach node {{ $labels.node }}. Run sierradb cluster status."
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.node }}. Run sierradb cluster status. If the node was stopped for good, as by scaling down, it must be removed."
       - alert: SierraDBAppendsRefused
         expr: sierradb_buckets_refusing > 0
         for: 30s

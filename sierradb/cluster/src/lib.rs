@@ -48,10 +48,11 @@ pub use leadership::Coordinator;
 pub use membership::EnableError;
 pub use message::{
     AnonymousAccess, AuthSource, AuthSummary, CopyBytes, JoinInfo, MoveProgress, MoveStage,
-    PeerAuth, UsersVersion,
+    PeerAuth, UsersVersion, VisitedNode,
 };
 pub use node::{
-    BootstrapMode, BucketView, JoinError, Node, NodeOptions, OpenNode, StartError, StoredMembership,
+    BootstrapMode, BucketView, JoinError, Node, NodeOptions, NotCaughtUp, OpenNode, StartError,
+    StoredMembership,
 };
 pub use peers::{NodeView, random_id};
 pub use read::BucketWatch;
@@ -60,5 +61,6 @@ pub use repair::{
 };
 pub use replica::ElectionTimeouts;
 pub use topology::{
-    ClusterSpec, InvalidZone, NodeState, Placement, TableError, Zone, rebalance, with_key_rule,
+    ClusterSpec, InvalidNodeName, InvalidZone, NodeName, NodeState, Placement, TableError, Zone,
+    rebalance, with_key_rule,
 };

@@ -319,7 +319,8 @@ impl Server {
     }
 }
 
-/// Serves until `stop` is cancelled or the node is removed from its cluster, then shuts down gracefully.
+/// Serves until `stop` is cancelled or the node is removed from its cluster, then shuts down gracefully. A removed node
+/// that has a name and seeds returns only once `stop` is cancelled, because a restart would make it join again.
 ///
 /// # Errors
 /// Fails with a [`StartError`] if the server cannot start, or if its cluster rejects the data directory later.
@@ -335,7 +336,7 @@ pub(crate) async fn run_with_ready_hook(
     ready: impl FnOnce(&Arc<Shared>),
 ) -> Result<(), StartError> {
     let mut startup = Server::start_until(io.clone(), config, stop.clone());
-    let server = tokio::select! {
+    let mut server = tokio::select! {
         biased; // allow a stop during startup, which may take long
         () = stop.cancelled() => {
             match io.timeout(STARTUP_STOP_TIMEOUT, startup).await {
@@ -363,14 +364,37 @@ pub(crate) async fn run_with_ready_hook(
                 Err(JoinError::StaleCopy { dir, node: node.id().0 - 1 }.into())
             }
             () = node.wait_until_removed() => {
+                let cluster = server.shared.config.cluster.as_ref();
+                if node.is_removed() && cluster.is_some_and(|it| it.name_at_seeds().is_some()) {
+                    let (dir, index) = (server.shared.config.dir.clone(), node.id().0 - 1);
+                    return match node.has_been_member() {
+                        true => Ok(Exclusion::Idle),
+                        false => Err(JoinError::RemovedWhileDown { dir, node: index }.into()),
+                    };
+                }
                 tracing::warn!(target: "sierradb", "this node was removed from its cluster; shutting down");
-                Ok(())
+                Ok(Exclusion::Exit)
             }
         }
     };
     let ended = stop.run_until_cancelled(excluded).await;
+    if !matches!(ended, Some(Ok(Exclusion::Idle))) {
+        server.stop().await;
+        return ended.transpose().map(drop);
+    }
+    let http = server.http.take();
+    http.iter().for_each(HttpPort::report_removal);
     server.stop().await;
-    ended.unwrap_or(Ok(()))
+    tracing::warn!(target: "sierradb", "this node was removed from its cluster and serves no clients. Stop it. If it is started again, it joins as a new node");
+    stop.cancelled().await;
+    Ok(())
+}
+
+/// What the process of a removed node does.
+enum Exclusion {
+    Exit,
+    /// It answers only `/livez`, so that it is not restarted.
+    Idle,
 }
 
 /// Starts the cluster node, or opens the single-node database if no cluster is configured. Returns the store and this

@@ -197,8 +197,8 @@ pub const REPORT_MAX_AGE: Duration = Duration::from_secs(4);
 /// A replica that has sent its leader nothing for this many ticks does not count as caught up.
 pub const SILENT_TICKS: u32 = 10;
 
-/// Maximum length of a zone's name, which is that of a Kubernetes label value.
-pub const MAX_ZONE_BYTES: usize = 63;
+/// Maximum length of the name of a zone or a node, which is that of a Kubernetes label value.
+pub const MAX_LABEL_BYTES: usize = 63;
 
 /// Maximum number of buckets that a node copies at once. Further buckets wait.
 pub const MAX_COPIES: usize = 4;

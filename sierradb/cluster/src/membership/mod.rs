@@ -1,9 +1,9 @@
 //! The tasks that change which nodes exist, which buckets each one holds, and which [`features`] they have enabled.
 //!
 //! The node table is stored in the log of bucket 0 and changed through the [`table_manager`], which also makes the
-//! [`zone_updates`]. The leader of a bucket moves its replicas toward the table's placement one step at a time
-//! ([`reconcile`]), and each node creates and deletes its own replicas accordingly ([`replica_host`]). [`disk_space`]
-//! deals with full disks.
+//! [`zone_updates`] and the [`name_updates`]. The leader of a bucket moves its replicas toward the table's placement one
+//! step at a time ([`reconcile`]), and each node creates and deletes its own replicas accordingly ([`replica_host`]).
+//! [`disk_space`] deals with full disks.
 //!
 //! # Invariants
 //!
@@ -13,6 +13,7 @@
 
 mod disk_space;
 mod features;
+mod name_updates;
 mod reconcile;
 mod replica_host;
 mod table_manager;

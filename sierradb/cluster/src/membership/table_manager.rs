@@ -3,6 +3,7 @@
 //! gone, and forgets removed ones.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(crate) struct TableManager {
     /// A newer node table that is waiting to be saved.
     offer: (Mutex<Option<NodeTable>>, Notify),
     replace_after: Duration,
+    /// Whether a leader of bucket 0 has treated this node as a member since it started.
+    has_met_leader: AtomicBool,
 }
 
 impl TableManager {
@@ -48,8 +51,26 @@ impl TableManager {
         features: Arc<FeatureFlags>,
         replace_after: Duration,
     ) -> Arc<Self> {
-        let offer = Default::default();
-        Arc::new(Self { cx, peers, replicas, leaders, features, offer, replace_after })
+        let (offer, has_met_leader) = Default::default();
+        Arc::new(Self {
+            cx,
+            peers,
+            replicas,
+            leaders,
+            features,
+            offer,
+            replace_after,
+            has_met_leader,
+        })
+    }
+
+    pub(crate) fn has_met_leader(&self) -> bool {
+        self.has_met_leader.load(Ordering::Relaxed)
+    }
+
+    /// Returns the version of the node table that the leader of bucket 0 has reported, if there is such a leader.
+    pub(crate) fn leader_version(&self) -> Option<u64> {
+        self.peers.reports().leaders().get(&TABLE_BUCKET).map(|it| it.table_version)
     }
 
     pub(crate) async fn replace_node(&self, node: NodeId) -> Result<(), TableError> {
@@ -143,7 +164,9 @@ impl TableManager {
             return self.cx.io.timeout(CALL_TIMEOUT, self.change_as_leader(amendment)).await?;
         }
         match self.peers.calls.call(leader, Rpc::Amend(amendment)).await? {
-            Rpc::Amended(outcome, zones) => Some(outcome?.map(|table| table.with_zones(zones))),
+            Rpc::Amended(outcome, zones, names) => {
+                Some(outcome?.map(|table| table.with_zones(zones).with_names(names)))
+            }
             _ => None,
         }
     }
@@ -219,7 +242,7 @@ impl TableManager {
     /// automatic changes of node states, such as activating new nodes. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let (begun, mut seen) = (self.cx.io.clock().now(), BTreeMap::<NodeId, Mono>::new());
-        let (mut has_warned, mut has_zoning_failed) = (false, false);
+        let (mut has_warned, mut has_zoning_failed, mut has_naming_failed) = (false, false, false);
         loop {
             self.cx.io.sleep(RECONCILE_INTERVAL).await;
             let failure = self.read_table().await;
@@ -227,6 +250,9 @@ impl TableManager {
                 tracing::warn!(%error, "failed to read the latest list of cluster nodes from the log of bucket 0; using the previous list and retrying. Check the disk");
             }
             has_warned = failure.is_some();
+            if !self.has_met_leader() && self.leader_version().is_some() {
+                self.has_met_leader.store(true, Ordering::Relaxed);
+            }
             let (now, layout) = (self.cx.io.clock().now(), self.peers.topology());
             let last_seen = |(node, is_up): (NodeId, bool)| {
                 let unseen = if layout.table.version == 0 { begun } else { now };
@@ -257,6 +283,11 @@ impl TableManager {
                 tracing::warn!(%error, "failed to record the zones of the nodes; retrying");
             }
             has_zoning_failed = failure.is_some();
+            let failure = self.record_names().await.err();
+            if let (Some(error), false) = (&failure, has_naming_failed) {
+                tracing::warn!(%error, "failed to record the names of the nodes; retrying");
+            }
+            has_naming_failed = failure.is_some();
         }
     }
 
@@ -273,8 +304,10 @@ impl TableManager {
         let away = now.since(*seen.get(&row.node())?);
         // A new node gets no replicas until its zone is known, because it may share a zone with any other node.
         let lacks_zone = table.zones.is_some() && table.zone_of(row.node()).is_none();
+        let lacks_name = table.names.get(row.node()).is_none()
+            && self.peers.configured_name_of(row.node()).is_some();
         match row.state {
-            NodeState::Joining if lacks_zone && is_up(&row.node()) => None,
+            NodeState::Joining if (lacks_zone || lacks_name) && is_up(&row.node()) => None,
             NodeState::Joining | NodeState::Gone if is_up(&row.node()) => {
                 Some(Some(NodeState::Active))
             }

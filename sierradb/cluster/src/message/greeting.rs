@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::rpc::{Envelope, Rpc, default_if_missing};
 use super::{AuthSummary, SecretUsers};
-use crate::topology::{NodeTable, Zone, Zones};
+use crate::topology::{Names, NodeName, NodeTable, Zone, Zones};
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
 /// of message increments it. Releases that send no version are treated as version 0.
@@ -41,6 +41,27 @@ pub(crate) struct Greeting {
     /// The zones. Release 0.6.0 neither sends nor reads them.
     #[serde(deserialize_with = "default_if_missing")]
     pub(crate) zones: Option<ZoneTrailer>,
+    /// The names. Release 0.7.0 neither sends nor reads them.
+    #[serde(
+        deserialize_with = "default_if_missing",
+        skip_serializing_if = "NameTrailer::is_empty"
+    )]
+    pub(crate) names: NameTrailer,
+}
+
+/// The part of a greeting that is sent if the sender or its node table has a name.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NameTrailer {
+    /// The name that the sender was started with.
+    pub(crate) own: Option<NodeName>,
+    /// The names in the sender's node table.
+    pub(crate) table: Names,
+}
+
+impl NameTrailer {
+    fn is_empty(&self) -> bool {
+        self.own.is_none() && self.table.is_empty()
+    }
 }
 
 /// The part of a greeting that is sent by releases which support zones.
@@ -87,6 +108,7 @@ impl Greeting {
         self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
         self.sequel = Some(TableTrailer { table: Some(table.clone()) });
         self.zones.iter_mut().for_each(|it| it.table.clone_from(&table.zones));
+        self.names.table.clone_from(&table.names);
     }
 
     pub(crate) fn encode(self) -> Bytes {
@@ -115,7 +137,7 @@ impl Greeting {
     /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn into_protocol_0(self) -> Self {
-        Self { extras: None, zones: None, ..self }
+        Self { extras: None, zones: None, names: NameTrailer::default(), ..self }
     }
 
     /// Returns the sender's order clock, or 0 if the sender's release does not send one.
@@ -133,10 +155,17 @@ impl Greeting {
         self.zones.as_ref()?.own.as_ref()
     }
 
-    /// Returns the sender's node table, including its zones.
+    /// Returns the sender's node table, including its zones and names.
     pub(crate) fn table(&self) -> Option<NodeTable> {
         let zones = self.zones.as_ref().and_then(|it| it.table.clone());
-        Some(self.sequel.as_ref()?.table.clone()?.with_zones(zones))
+        Some(
+            self.sequel
+                .as_ref()?
+                .table
+                .clone()?
+                .with_zones(zones)
+                .with_names(self.names.table.clone()),
+        )
     }
 
     /// Returns the names of the features that the sender of this greeting has enabled.
@@ -156,11 +185,15 @@ pub(crate) fn reachable_client_address(
     greeting: &Greeting,
     link_address: Option<String>,
 ) -> String {
-    let told = &greeting.client_address;
+    with_link_host(&greeting.client_address, link_address)
+}
+
+/// Like [`reachable_client_address`], for the address `told`.
+pub(crate) fn with_link_host(told: &str, link_address: Option<String>) -> String {
     let port = told.strip_prefix("0.0.0.0:").or_else(|| told.strip_prefix("[::]:"));
     match port.zip(link_address.as_ref().and_then(|address| address.split('/').nth(2))) {
         Some((port, host)) if host.contains(':') => format!("[{host}]:{port}"),
         Some((port, host)) => format!("{host}:{port}"),
-        None => told.clone(),
+        None => told.to_owned(),
     }
 }

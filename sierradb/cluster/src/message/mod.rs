@@ -23,8 +23,8 @@ pub(crate) use auth_settings::SecretUsers;
 pub use auth_settings::{AnonymousAccess, AuthSource, AuthSummary, PeerAuth, UsersVersion};
 pub(crate) use filter::{WireSearch, conditions_bytes};
 pub(crate) use greeting::{
-    Greeting, NODE_ID_TAKEN, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer,
-    reachable_client_address,
+    Greeting, NODE_ID_TAKEN, NameTrailer, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer,
+    reachable_client_address, with_link_host,
 };
 pub(crate) use read::{ReadReply, ReadRequest, WireRange};
 pub use report::{CopyBytes, MoveProgress, MoveStage};
@@ -34,4 +34,4 @@ pub(crate) use rpc::{
     WireAppendError, WireAppendResult,
 };
 pub(crate) use welcome::JoinDetails;
-pub use welcome::JoinInfo;
+pub use welcome::{JoinInfo, VisitedNode};

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::filter::WireConditions;
 use super::{Greeting, NodeReport, ReadReply, ReadRequest};
-use crate::topology::{NodeTable, TableChange, TableError, Zones};
+use crate::topology::{Names, NodeTable, TableChange, TableError, Zones};
 
 /// A request, or the answer to one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -75,10 +75,13 @@ pub(crate) enum Rpc {
     /// Asks the leader of bucket 0 to change the node table.
     Amend(TableChange),
     /// The reply to `Amend`: the resulting table or an error; `None` if the node is not the leader.
-    /// The second field holds the table's zones, which release 0.6.0 neither sends nor reads.
+    /// The second field holds the table's zones, which release 0.6.0 neither sends nor reads. The third holds its names,
+    /// which release 0.7.0 neither sends nor reads.
     Amended(
         Option<Result<NodeTable, TableError>>,
         #[serde(deserialize_with = "default_if_missing")] Option<Zones>,
+        #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Names::is_empty")]
+        Names,
     ),
     /// Pauses or resumes new appends on the receiver. There is no reply.
     Hold { is_on: bool },

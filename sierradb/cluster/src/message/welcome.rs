@@ -1,14 +1,17 @@
 //! The welcome message, which describes a cluster to a new node with an empty data directory before the node becomes a
 //! member.
 //!
-//! The new node gets this information from the member that it contacts to join, or from a member that connects to it.
+//! The new node gets this information from the member that it contacts to join, from a member that connects to it, or
+//! from a seed that it visits.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
 use uuid::Uuid;
 
+use super::greeting::{Greeting, reachable_client_address};
 use super::rpc::{Envelope, Rpc, default_if_missing};
-use crate::topology::{ClusterSpec, NodeState, NodeTable};
+use crate::topology::{ClusterSpec, NodeName, NodeState, NodeTable};
 
 /// The information that a new directory needs to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +37,37 @@ pub(crate) struct JoinDetails {
     pub(crate) order_clock_ns: u64,
 }
 
+/// A node that a new directory has visited, according to its greeting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum VisitedNode {
+    /// A member of a cluster.
+    Member {
+        /// Describes the cluster. Its node is the visited one.
+        welcome: Box<JoinInfo>,
+        /// The address at which the member serves clients.
+        client_address: String,
+    },
+    /// An empty founder that waits for the other founders.
+    Founder,
+    /// A node that belongs to a cluster or waits for one, but cannot describe it.
+    OfCluster,
+}
+
+impl VisitedNode {
+    /// Decodes the first message of the node `peer` at the cluster address `address`. Returns `None` unless it is a
+    /// greeting.
+    pub fn decode(peer: NodeId, address: &str, message: &Bytes) -> Option<Self> {
+        let Rpc::Greeting(greeting) = Envelope::decode(message).ok()?.content else { return None };
+        if greeting.members.is_empty() && !greeting.is_replacement() {
+            return Some(Self::Founder);
+        }
+        let client_address = reachable_client_address(&greeting, Some(address.to_owned()));
+        let welcome = JoinInfo::from_greeting(greeting, peer, address.to_owned());
+        let member = |welcome| Self::Member { welcome: Box::new(welcome), client_address };
+        Some(welcome.map_or(Self::OfCluster, member))
+    }
+}
+
 impl JoinInfo {
     /// Waits for the first greeting from a cluster member on `link`, and builds a welcome from it for the data
     /// directory with id `incarnation`. The local node id of `link` must be the id that the member expects at this
@@ -48,20 +82,52 @@ impl JoinInfo {
             else {
                 continue;
             };
-            let Some(table) = greeting.table() else { continue };
-            table.row(link.local())?;
-            let order_clock_ns = greeting.order_clock_ns();
-            let details =
-                |cluster_name| JoinDetails { cluster_name, addresses: Vec::new(), order_clock_ns };
-            return Some(Self {
-                node: link.local().0,
-                incarnation,
-                table,
-                from: peer.0,
-                address: link.address_of(peer).unwrap_or_default(),
-                details: greeting.extras.map(|extras| details(extras.cluster_name)),
-            });
+            let address = link.address_of(peer).unwrap_or_default();
+            if let Some(welcome) = Self::from_greeting(greeting, peer, address) {
+                return welcome.for_node(link.local(), incarnation);
+            }
         }
+    }
+
+    /// Describes the cluster of `peer`, if its greeting has a node table.
+    fn from_greeting(greeting: Greeting, peer: NodeId, address: String) -> Option<Self> {
+        let (table, order_clock_ns) = (greeting.table()?, greeting.order_clock_ns());
+        let details =
+            |cluster_name| JoinDetails { cluster_name, addresses: Vec::new(), order_clock_ns };
+        let details = greeting.extras.map(|extras| details(extras.cluster_name));
+        Some(Self { node: peer.0, incarnation: Uuid::nil(), table, from: peer.0, address, details })
+    }
+
+    /// Returns the welcome for the directory `incarnation` in the place of `node`, or `None` if that is not a member.
+    pub fn for_node(&self, node: NodeId, incarnation: Uuid) -> Option<Self> {
+        self.table.row(node).map(|_| Self { node: node.0, incarnation, ..self.clone() })
+    }
+
+    /// Returns the version of the node table, which grows with each change.
+    pub fn table_version(&self) -> u64 {
+        self.table.version
+    }
+
+    /// Returns the member that has this name.
+    pub fn member_named(&self, name: &NodeName) -> Option<NodeId> {
+        self.table.names.owner(name).filter(|node| self.table.row(*node).is_some())
+    }
+
+    /// Returns the member whose directory is `incarnation`, and whether that directory has founded the cluster.
+    pub fn member_with(&self, incarnation: Uuid) -> Option<(NodeId, bool)> {
+        let row = self.table.rows.iter().find(|row| row.incarnation == incarnation)?;
+        Some((row.node(), row.is_founder))
+    }
+
+    /// Returns the members that have no name. It omits those that are still joining, which hold no replicas.
+    pub fn unnamed_members(&self) -> Vec<NodeId> {
+        let members = self.table.rows.iter().filter(|row| row.state != NodeState::Joining);
+        members.map(|row| row.node()).filter(|it| self.table.names.get(*it).is_none()).collect()
+    }
+
+    /// Returns whether the table gives `node` a name.
+    pub fn has_name(&self, node: NodeId) -> bool {
+        self.table.names.get(node).is_some()
     }
 
     /// Returns the id of the joining node.
@@ -113,13 +179,13 @@ impl JoinInfo {
     /// Does not panic in practice, because plain data always serializes.
     pub fn encode(&self) -> Vec<u8> {
         self.table
-            .append_zones(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
+            .append_trailer(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
     }
 
     /// Decodes a welcome. Returns `None` if it is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut welcome, trailer) = postcard::take_from_bytes::<Self>(bytes).ok()?;
-        welcome.table = welcome.table.with_zone_trailer(trailer)?;
+        welcome.table = welcome.table.with_trailer(trailer)?;
         welcome.table.row(welcome.node()).is_some().then_some(welcome)
     }
 }

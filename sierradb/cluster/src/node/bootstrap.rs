@@ -21,7 +21,7 @@ use crate::base::limits::{GREETING_INTERVAL, WAIT_LOG_INTERVAL};
 use crate::base::node_index;
 use crate::message::{Envelope, Greeting, NODE_ID_TAKEN, Rpc, reachable_client_address};
 use crate::peers::{ClusterFile, ClusterFileError, derive_database_id};
-use crate::topology::{ClusterSpec, NodeRow, NodeTable};
+use crate::topology::{ClusterSpec, NodeName, NodeRow, NodeTable};
 
 /// Why a data directory cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +60,14 @@ pub enum JoinError {
         "node {node} was removed from its cluster, so the empty data directory {dir} cannot replace it. To add this server again, start it with `--join <client address of a member>` and without --node-index", dir = dir.display()
     )]
     NothingToReplace { dir: PathBuf, node: u32 },
+    #[error(
+        "the name {name} belongs to node {owner}, but data directory {dir} belongs to node {node}; check that the right disk is mounted, and check --node-name", dir = dir.display()
+    )]
+    NameTaken { dir: PathBuf, name: NodeName, owner: u32, node: u32 },
+    #[error(
+        "node {node} was removed from its cluster while it was down. Start it again with the same settings, and data directory {dir} joins as a new node", dir = dir.display()
+    )]
+    RemovedWhileDown { dir: PathBuf, node: u32 },
 }
 
 impl From<ClusterFileError> for JoinError {
@@ -228,9 +236,11 @@ impl JoiningNode<'_> {
         Ok(None)
     }
 
-    /// Returns a seed that forbids creating a cluster. Clusters with names of their own may share seeds.
+    /// Returns a seed that forbids creating a cluster. Clusters with names of their own may share seeds, unless their
+    /// nodes have names: such a node can belong to a cluster with any id.
     fn foreign_seed(&self) -> Option<String> {
-        self.link.foreign_seed().filter(|_| self.options.cluster_name.is_empty())
+        let may_share = !self.options.cluster_name.is_empty() && self.options.name.is_none();
+        self.link.foreign_seed().filter(|_| !may_share)
     }
 
     fn log_waiting(&self, heard: &DiscoveredPeers, now: Mono) {

@@ -16,6 +16,7 @@ use sierradb::replica::EntryPlace;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
 
 use super::handle::NodeParts;
+use crate::base::limits::MAX_NODE;
 use crate::base::{node_index, node_of};
 use crate::message::raft::decode_next as take_message;
 use crate::message::transactions::{decode_all, decode_conditional};
@@ -52,6 +53,9 @@ impl NodeParts {
                 event = self.peers.link.recv() => event,
             };
             match event {
+                // A new directory that visits this node needs only its greeting.
+                LinkEvent::Up { peer, .. } if peer.0 > MAX_NODE => self.peers.greet(peer),
+                LinkEvent::Down { peer, .. } if peer.0 > MAX_NODE => {}
                 LinkEvent::Up { peer, .. } => {
                     tracing::info!("node {} connected", node_index(peer));
                     self.peers.greet(peer);
@@ -129,14 +133,16 @@ impl NodeParts {
             heard = Err(reason);
         }
         self.apply_saved_table(trust, &before);
+        let names = greeting.names.own.as_ref().zip(trust.table().names.get(peer));
+        let may_replace = names.is_none_or(|(own, recorded)| own == recorded);
         self.peers.node_views().entry(peer).and_modify(|it| {
             (it.is_up, it.refused) = (heard.is_ok(), heard.err());
             it.boot = heard.unwrap_or(it.boot);
             it.client_address.clone_from(&greeting.client_address);
             it.is_outdated = greeting.is_old_release();
-            it.waiting = greeting
-                .joining_incarnation()
-                .filter(|_| heard.is_err() && self.features.is_supported_by(&greeting));
+            it.waiting = greeting.joining_incarnation().filter(|_| {
+                heard.is_err() && may_replace && self.features.is_supported_by(&greeting)
+            });
         });
         match heard {
             Ok(_) => {
@@ -307,8 +313,10 @@ impl NodeParts {
                 if self.peers.calls.accept_if_newest(peer, epoch, number) {
                     self.reply("amend", id, async move |this| {
                         let outcome = this.table.change_as_leader(amendment).await;
-                        let zones = outcome.as_ref().and_then(|it| it.as_ref().ok()?.zones.clone());
-                        Rpc::Amended(outcome, zones)
+                        let table = outcome.as_ref().and_then(|it| it.as_ref().ok());
+                        let trailer = table.map(|it| (it.zones.clone(), it.names.clone()));
+                        let (zones, names) = trailer.unwrap_or_default();
+                        Rpc::Amended(outcome, zones, names)
                     });
                 }
             }

@@ -5,6 +5,7 @@
 //! receives from the links. A seed of the simulator depends on that order.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use sierradb::Database;
 use sierradb::replica::{Membership, ReplicaLog};
@@ -48,6 +49,8 @@ pub(super) struct NodeParts {
     pub(super) is_auth_unchecked: bool,
     /// Fires once the server has compared its authentication settings with its peers' settings.
     pub(super) auth_checked: Shutdown,
+    /// Whether [`Node::check_caught_up`] has succeeded.
+    pub(super) has_caught_up: AtomicBool,
     /// Fires when the node table no longer lists this directory.
     pub(super) removed: Shutdown,
     /// Fires when this node learns that another process runs in its place, with a copy of its data directory.
@@ -152,6 +155,7 @@ impl Node {
             public_database: database,
             is_auth_unchecked: trust.cluster_file().is_access_unchecked,
             auth_checked: Shutdown::new(),
+            has_caught_up: AtomicBool::new(false),
             removed: Shutdown::new(),
             duplicate_detected: Shutdown::new(),
         });
@@ -193,6 +197,16 @@ impl Node {
     /// Waits until this node is removed or replaced. It no longer serves requests then.
     pub async fn wait_until_removed(&self) {
         self.parts.removed.cancelled().await;
+    }
+
+    /// Returns whether the cluster has treated this node as a member at any time since it started.
+    pub fn has_been_member(&self) -> bool {
+        self.parts.table.has_met_leader()
+    }
+
+    /// Returns whether this node was removed from the cluster, as opposed to replaced by another directory.
+    pub fn is_removed(&self) -> bool {
+        self.parts.peers.topology().table.row(self.parts.cx.id).is_none()
     }
 
     /// Waits until a peer reports that another process runs as this node, with a copy of its directory. This node then

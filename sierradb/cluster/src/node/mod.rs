@@ -6,6 +6,7 @@
 mod admin;
 mod auth_settings;
 mod bootstrap;
+mod catch_up;
 mod coordinator;
 mod dispatch;
 mod events;
@@ -15,6 +16,7 @@ mod start;
 mod status;
 
 pub use bootstrap::JoinError;
+pub use catch_up::NotCaughtUp;
 pub use handle::Node;
 pub use options::{BootstrapMode, NodeOptions};
 pub use start::{OpenNode, StartError, StoredMembership};

@@ -8,9 +8,11 @@ use sierradb_io::Io;
 use uuid::Uuid;
 
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
-use crate::message::{Greeting, JoinInfo, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer};
+use crate::message::{
+    Greeting, JoinInfo, NameTrailer, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer,
+};
 use crate::peers::{ClusterFile, random_id};
-use crate::topology::{ClusterSpec, Zone};
+use crate::topology::{ClusterSpec, NodeName, Zone};
 
 /// The configuration of a node.
 #[derive(Debug, Clone)]
@@ -34,6 +36,8 @@ pub struct NodeOptions {
     pub copy_bytes_per_second: u64,
     /// The zone that this node runs in.
     pub zone: Option<Zone>,
+    /// The name of this node.
+    pub name: Option<NodeName>,
 }
 
 /// How a directory becomes a member of a cluster.
@@ -71,6 +75,7 @@ impl NodeOptions {
             replace_after: DEFAULT_REPLACE_AFTER,
             copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,
             zone: None,
+            name: None,
         }
     }
 
@@ -123,6 +128,10 @@ impl NodeOptions {
                 own: self.zone.clone(),
                 table: record.table.as_ref().and_then(|table| table.zones.clone()),
             }),
+            names: NameTrailer {
+                own: self.name.clone(),
+                table: record.table.as_ref().map(|table| table.names.clone()).unwrap_or_default(),
+            },
         }
     }
 }

@@ -34,6 +34,8 @@ pub struct StoredMembership {
     /// Whether an existing cluster lists a different data directory for this node, so that this directory is waiting to
     /// replace it.
     pub is_replacement: bool,
+    /// Whether the directory has learned that its node was removed from the cluster.
+    pub is_removed: bool,
     /// The cluster's name when this node joined.
     pub cluster_name: Option<String>,
     /// The fixed settings of the directory's cluster; `None` if the directory is not a member yet, or if release 0.4.0
@@ -81,6 +83,7 @@ impl Node {
             has_peers: record.incarnations().keys().any(|it| *it != node.0),
             has_changed: record.table.as_ref().is_some_and(|table| table.version > 0),
             is_replacement: record.is_stand_in,
+            is_removed: record.table.as_ref().is_some_and(|table| table.row(node).is_none()),
             cluster_name: record.cluster_name,
             charter: record.table.map(|table| table.charter),
         }))
@@ -117,6 +120,34 @@ impl Node {
         };
         database.close().await;
         Ok(stored?)
+    }
+
+    /// Makes the directory of a removed node an empty one that waits for a cluster. This deletes the replicas that it
+    /// held when it was last up, so the caller must have seen that its cluster goes on without it.
+    ///
+    /// # Errors
+    /// Fails with a [`StartError`], after releasing the directory lock. Repeating the call continues the work.
+    pub async fn reset_removed(io: &Io, dir: &Path) -> Result<(), StartError> {
+        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        let members = Members { own: 0, voters: BTreeMap::new() };
+        let (database, logs) =
+            Database::open_all_replicas(io.clone(), dir, options, members).await?;
+        let buckets: Vec<u16> = logs.into_iter().map(|log| log.bucket_id()).collect();
+        let reset = async {
+            // Check again, because the directory was not locked when the caller read its record.
+            if !Self::stored_membership(io, dir).await?.is_some_and(|it| it.is_removed) {
+                return Ok(());
+            }
+            for bucket_id in buckets {
+                database.remove_replica(bucket_id).await?;
+            }
+            let mut record = ClusterFile::new(NodeId(0), random_id(io));
+            record.is_stand_in = true;
+            Ok(record.store_with_lock(io, dir, database.clone()).await.map_err(JoinError::from)?)
+        };
+        let reset = reset.await;
+        database.close().await;
+        reset
     }
 
     /// Opens the directory of node `own`.
@@ -403,6 +434,11 @@ fn check_member(
     let (dir, node) = (options.dir.clone(), node_index(NodeId(record.node)));
     if record.node != own.0 {
         return Err(JoinError::OtherNode { dir, found: node, expected: node_index(own) });
+    }
+    if let Some((table, name)) = record.table.as_ref().zip(options.name.clone())
+        && let Some(owner) = table.names.owner(&name).filter(|owner| *owner != own)
+    {
+        return Err(JoinError::NameTaken { dir, name, owner: node_index(owner), node });
     }
     let is_together = matches!(options.beginning, BootstrapMode::Together { .. });
     let fits = match &record.table {

@@ -11,9 +11,9 @@ use sierradb_io::{NodeId, mutant};
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
 use crate::base::node_of;
-use crate::message::{CopyBytes, MoveProgress, MoveStage, Rpc};
+use crate::message::{CopyBytes, MoveProgress, MoveStage, Rpc, with_link_host};
 use crate::peers::{NodeView, ReportedLeader};
-use crate::topology::{ClusterSpec, Zone};
+use crate::topology::{ClusterSpec, NodeName, Zone};
 
 /// A bucket and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,6 +130,27 @@ impl Node {
             (node, reply == Some(true))
         };
         join_all(voters.into_iter().map(ask)).await.into_iter().collect()
+    }
+
+    /// Returns the name that the node table records for `node`.
+    pub fn name_of(&self, node: NodeId) -> Option<NodeName> {
+        self.parts.peers.topology().table.names.get(node).cloned()
+    }
+
+    /// Returns the node for which the node table records this name.
+    pub fn node_named(&self, name: &NodeName) -> Option<NodeId> {
+        self.parts.peers.topology().table.names.owner(name)
+    }
+
+    /// Returns the name that `node` was started with, or `None` if it has none or is down.
+    pub fn configured_name_of(&self, node: NodeId) -> Option<NodeName> {
+        self.parts.peers.configured_name_of(node)
+    }
+
+    /// Returns the client address of `node`. If it listens on all interfaces and is connected, the host is the one at
+    /// which this node reaches it.
+    pub fn reachable_address_of(&self, node: &NodeView) -> String {
+        with_link_host(&node.client_address, self.parts.peers.link.address_of(node.node))
     }
 
     /// Returns the zone that the node table records for `node`, which is the one that placement uses.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use crate::base::limits::MAX_BOOT_IDS;
-use crate::topology::{NodeTable, Zones};
+use crate::topology::{Names, NodeTable, Zones};
 
 /// File name inside the data directory.
 const NAME: &str = "cluster";
@@ -65,6 +65,9 @@ pub(crate) struct ClusterFile {
     /// The zones of `table`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     zones: Option<Zones>,
+    /// The names of `table`.
+    #[serde(default, skip_serializing_if = "Names::is_empty")]
+    names: Names,
 }
 
 /// The last known state of a member.
@@ -129,6 +132,7 @@ impl ClusterFile {
         }
         self.format = if table.version > 0 { 2 } else { self.format };
         self.zones.clone_from(&table.zones);
+        self.names.clone_from(&table.names);
         self.table = Some(table);
     }
 
@@ -190,7 +194,8 @@ impl ClusterFile {
         if !(1..=2).contains(&record.format) {
             return Err(format!("it has format {}, this version reads 1 and 2", record.format));
         }
-        record.table = record.table.map(|table| table.with_zones(record.zones.clone()));
+        let (zones, names) = (record.zones.clone(), record.names.clone());
+        record.table = record.table.map(|table| table.with_zones(zones).with_names(names));
         Ok(record)
     }
 

@@ -13,7 +13,7 @@ use crate::message::{
     AuthSource, Envelope, Greeting, JoinDetails, JoinInfo, PeerAuth, Rpc, SecretUsers,
     reachable_client_address,
 };
-use crate::topology::{NodeRow, NodeState, NodeTable, Topology, Zone};
+use crate::topology::{NodeName, NodeRow, NodeState, NodeTable, Topology, Zone};
 
 /// The status of a cluster member, as seen by the local node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -246,6 +246,11 @@ impl Peers {
             {
                 tracing::info!("node {} is in zone {}", node_index(node), zone.as_str());
             }
+            if let Some(name) =
+                table.names.get(node).filter(|it| before.table.names.get(node) != Some(it))
+            {
+                tracing::info!("node {} is named {name}", node_index(node));
+            }
             self.node_views().entry(node).or_insert(NodeView::disconnected(node, state)).state =
                 state;
         }
@@ -261,6 +266,13 @@ impl Peers {
         self.greetings().remove(&peer);
         self.calls.fail_requests_to(peer);
         self.report_cache.remove(peer);
+    }
+
+    pub(crate) fn configured_name_of(&self, node: NodeId) -> Option<NodeName> {
+        match node == self.cx.id {
+            true => lock(&self.greeting).names.own.clone(),
+            false => self.greetings().get(&node)?.names.own.clone(),
+        }
     }
 
     pub(crate) fn configured_zone_of(&self, node: NodeId) -> Option<Zone> {

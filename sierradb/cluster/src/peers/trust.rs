@@ -332,6 +332,7 @@ mod tests {
             sequel: None,
             extras: None,
             zones: None,
+            names: Default::default(),
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod key_rule;
 mod move_plan;
+pub(crate) mod name;
 pub(crate) mod node_table;
 mod placement;
 pub(crate) mod rebalance;
@@ -14,6 +15,8 @@ mod zone_placement;
 
 pub use key_rule::with_key_rule;
 pub(crate) use move_plan::{Decision, DeliberateBugs, MovePlanner, Step, next_membership};
+pub(crate) use name::Names;
+pub use name::{InvalidNodeName, NodeName};
 pub use node_table::{ClusterSpec, NodeState, TableError};
 pub(crate) use node_table::{NodeRow, NodeTable, TableChange, Topology};
 pub use rebalance::{Placement, rebalance};

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::placement::place_buckets;
 use super::zone_placement::spread_over_zones;
-use super::{Placement, Zone, Zones, rebalance};
+use super::{Names, Placement, Zone, Zones, rebalance};
 use crate::base::limits::MAX_NODE;
 use crate::base::node_index;
 
@@ -59,6 +59,9 @@ pub(crate) struct NodeTable {
     /// message and file that contains a table must carry the zones separately, in a trailer.
     #[serde(skip)]
     pub(crate) zones: Option<Zones>,
+    /// The names of the nodes, which are carried like the zones. An older release drops them.
+    #[serde(skip)]
+    pub(crate) names: Names,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,6 +177,13 @@ impl ClusterSpec {
         placed.iter().map(sorted).collect()
     }
 
+    /// Returns how many more replicas the fullest node has in the initial placement than the emptiest.
+    pub fn initial_imbalance(&self) -> usize {
+        let holders = self.initial_placement().concat();
+        let loads = || self.founders().map(|node| holders.iter().filter(|it| **it == node).count());
+        loads().max().unwrap_or(0) - loads().min().unwrap_or(0)
+    }
+
     /// Returns the number of voters per bucket for this many nodes. With two voters, losing either stops appends, so
     /// the count is rounded down to an odd number unless the replication factor is even.
     pub(crate) fn voter_count(&self, nodes: usize) -> usize {
@@ -194,33 +204,44 @@ impl NodeTable {
         let state = NodeState::Active;
         let row = |(node, incarnation)| NodeRow { node, incarnation, state, is_founder: true };
         let (rows, next_node) = ((1..).zip(directories).map(row), u32::from(charter.founders) + 1);
-        let holders = Vec::new();
-        let rows = rows.collect();
-        Self { version: 0, next_node, is_paused: false, holders, charter, rows, zones: None }
+        let (holders, rows, names) = (Vec::new(), rows.collect(), Names::default());
+        Self { version: 0, next_node, is_paused: false, holders, charter, rows, zones: None, names }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.append_zones(postcard::to_extend(self, Vec::new()).expect("a table is plain data"))
+        self.append_trailer(postcard::to_extend(self, Vec::new()).expect("a table is plain data"))
     }
 
     /// Decodes the table from the log entry with index `version`.
     pub(crate) fn decode(version: u64, bytes: &[u8]) -> Option<Self> {
         let (table, trailer) = postcard::take_from_bytes(bytes).ok()?;
-        Self { version, ..table }.with_zone_trailer(trailer)
+        Self { version, ..table }.with_trailer(trailer)
     }
 
-    /// Appends the zones, if there are any, to an encoding that contains this table.
-    pub(crate) fn append_zones(&self, bytes: Vec<u8>) -> Vec<u8> {
-        match self.zones {
-            Some(_) => postcard::to_extend(&self.zones, bytes).expect("zones are plain data"),
-            None => bytes,
-        }
+    /// Appends the zones and the names, if there are any, to an encoding that contains this table.
+    pub(crate) fn append_trailer(&self, bytes: Vec<u8>) -> Vec<u8> {
+        let appended = match (&self.zones, self.names.is_empty()) {
+            (None, true) => Ok(bytes),
+            (zones, true) => postcard::to_extend(zones, bytes),
+            (zones, false) => postcard::to_extend(&(zones, &self.names), bytes),
+        };
+        appended.expect("zones and names are plain data")
     }
 
-    /// Returns this table with the zones in `trailer`, or `None` if they are invalid.
-    pub(crate) fn with_zone_trailer(self, trailer: &[u8]) -> Option<Self> {
-        let zones = if trailer.is_empty() { None } else { postcard::from_bytes(trailer).ok()? };
-        Some(self.with_zones(zones))
+    /// Returns this table with the zones and the names in `trailer`, or `None` if they are invalid.
+    pub(crate) fn with_trailer(self, trailer: &[u8]) -> Option<Self> {
+        let (zones, rest) = match trailer.is_empty() {
+            true => (None, trailer),
+            false => postcard::take_from_bytes(trailer).ok()?,
+        };
+        let names =
+            if rest.is_empty() { Names::default() } else { postcard::from_bytes(rest).ok()? };
+        Some(self.with_zones(zones).with_names(names))
+    }
+
+    /// Returns this table with the names that were stored or sent beside it.
+    pub(crate) fn with_names(self, names: Names) -> Self {
+        Self { names, ..self }
     }
 
     /// Returns this table with the zones that were stored or sent beside it.
@@ -231,15 +252,17 @@ impl NodeTable {
     /// Returns true if this table is a newer version than `other` and belongs to the same cluster.
     ///
     /// An older release that tries to join drops the zones from the tables that it stores and sends. Such a copy never
-    /// replaces a table with zones, and the complete table of the same version replaces it.
+    /// replaces a table with zones, and the complete table of the same version replaces it. A copy that has lost its names
+    /// is replaced in the same way.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
-        let names = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
+        let owner = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
         let is_newer = match (&self.zones, &other.zones) {
             (None, Some(_)) => false,
             (Some(_), None) => self.version >= other.version,
+            _ if other.names.is_empty() && !self.names.is_empty() => self.version >= other.version,
             _ => self.version > other.version,
         };
-        is_newer && names(self) == names(other)
+        is_newer && owner(self) == owner(other)
     }
 
     pub(crate) fn zone_of(&self, node: NodeId) -> Option<&Zone> {
@@ -326,8 +349,14 @@ impl NodeTable {
         self.validate_change(next)
     }
 
-    /// Makes the target placement the base of later ones, and drops the zones of removed nodes.
+    /// Like [`Self::with_change`], but replaces the names.
+    pub(crate) fn with_name_change(&self, names: Names) -> Result<Option<Self>, TableError> {
+        self.validate_change(self.clone().with_names(names))
+    }
+
+    /// Makes the target placement the base of later ones, and drops the zones and names of removed nodes.
     fn store_placement(&mut self) {
+        self.names.retain(|node| self.rows.iter().any(|row| row.node() == node));
         if let Some(zones) = &mut self.zones {
             zones.0.retain(|node, _| self.rows.iter().any(|row| row.node() == *node));
         }
@@ -392,6 +421,7 @@ impl Topology {
 pub(crate) mod tests {
     use super::NodeState::{Active, Draining, Gone, Joining, Leaving};
     use super::*;
+    use crate::topology::name::tests::names;
     use crate::topology::zone::tests::zones;
 
     pub(crate) fn table(nodes: u16, factor: u16) -> NodeTable {
@@ -426,6 +456,21 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn names_follow_the_zones_so_that_release_0_7_reads_those() {
+        for zones in [None, Some(zones("abc"))] {
+            let named = table(3, 3).with_zones(zones.clone()).with_names(names("xyz"));
+            let bytes = named.encode();
+            let (_, trailer) = postcard::take_from_bytes::<NodeTable>(&bytes).unwrap();
+            assert_eq!(postcard::from_bytes(trailer), Ok(zones));
+            assert_eq!(NodeTable::decode(0, &bytes[..bytes.len() - 1]), None);
+            assert!(crate::fuzzing::decode_table(&bytes));
+            assert_eq!(NodeTable::decode(0, &bytes), Some(named.clone()));
+            let stripped = named.clone().with_names(Names::default());
+            assert!(named.supersedes(&stripped) && !stripped.supersedes(&named));
+        }
+    }
+
+    #[test]
     fn a_table_whose_zones_an_older_release_has_dropped_gives_way_to_the_complete_one() {
         let plain = |version| NodeTable { version, ..table(3, 3) };
         let zoned = |version| plain(version).with_zones(Some(zones("abc")));
@@ -448,11 +493,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_removed_node_loses_its_zone() {
-        let table = table(4, 3).with_zones(Some(zones("abcd")));
+    fn a_removed_node_loses_its_zone_and_its_name() {
+        let table = table(4, 3).with_zones(Some(zones("abcd"))).with_names(names("wxyz"));
         let table = amend(&table, TableChange::Set { node: 4, state: Leaving });
         let table = amend(&table, TableChange::Advance { node: 4, from: Leaving, to: None });
-        assert_eq!(table.zones, Some(zones("abc")));
+        assert_eq!((table.zones, table.names), (Some(zones("abc")), names("wxy")));
     }
 
     #[test]

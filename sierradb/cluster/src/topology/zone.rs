@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sierradb_io::NodeId;
 
-use crate::base::limits::MAX_ZONE_BYTES;
+use crate::base::limits::MAX_LABEL_BYTES;
 
 /// The name of a zone, such as `eu-west-1a`. Names are case-sensitive.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct Zone(String);
 /// The error for a text that is not a valid zone name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a valid zone name; use 1 to {MAX_ZONE_BYTES} ASCII letters, digits, '-', '_' and '.', and begin with a letter or a digit"
+    "{0:?} is not a valid zone name; use 1 to {MAX_LABEL_BYTES} ASCII letters, digits, '-', '_' and '.', and begin with a letter or a digit"
 )]
 pub struct InvalidZone(String);
 
@@ -35,11 +35,15 @@ impl TryFrom<String> for Zone {
     type Error = InvalidZone;
 
     fn try_from(name: String) -> Result<Self, InvalidZone> {
-        let is_valid = name.len() <= MAX_ZONE_BYTES
-            && name.starts_with(|it: char| it.is_ascii_alphanumeric())
-            && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
-        if is_valid { Ok(Self(name)) } else { Err(InvalidZone(name)) }
+        if is_label(&name) { Ok(Self(name)) } else { Err(InvalidZone(name)) }
     }
+}
+
+/// Returns whether `text` has the form that the names of zones and nodes must have.
+pub(super) fn is_label(text: &str) -> bool {
+    text.len() <= MAX_LABEL_BYTES
+        && text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
 }
 
 impl Zones {

@@ -27,6 +27,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         Err(_) => visit.disconnect(),
     }
     let has_zones = nodes.iter().any(|node| field(node, "zone").text().is_ok());
+    let has_names = nodes.iter().any(|node| field(node, "name").text().is_ok());
     Ok(visit.live_content(html! {
         div.heading { h1 { "Cluster" } span.muted { "as node " (format_field(&status, "node_id")) " sees it" } }
         dl.tiles {
@@ -40,11 +41,12 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         @for warning in warnings(&status) { p.notice.warn { (warning) } }
         h2 { "Nodes" }
         (table("Nodes", "", &html! {
-            thead { tr { th { "Node" } th { "Status" } th { "State" } @if has_zones { th { "Zone" } } th { "Address" } th.number { "Buckets led" } th.number { "Voting replicas" } th.number { "Startups" } } }
+            thead { tr { th { "Node" } @if has_names { th { "Name" } } th { "Status" } th { "State" } @if has_zones { th { "Zone" } } th { "Address" } th.number { "Buckets led" } th.number { "Voting replicas" } th.number { "Startups" } } }
             tbody { @for node in nodes { tr id={ "node-" (format_field(node, "node_id")) } {
                 th scope="row" { "Node " (format_field(node, "node_id")) }
+                @if has_names { td { (user_text(&format_field(node, "name"))) } }
                 td { span.badge.(if is_up(node) { "good" } else { "bad" }) { (format_field(node, "status")) } " " (user_text(&format_field(node, "reason"))) }
-                td { (format_field(node, "state")) } @if has_zones { td { (format_field(node, "zone")) } } td { (user_text(&format_field(node, "client_address"))) }
+                td { (format_field(node, "state")) } @if has_zones { td { (format_field(node, "zone")) } } td { (user_text(&address_of(node))) }
                 @for column in ["leaders", "replicas", "boot"] { td.number { (format_field(node, column)) } }
             } } }
         }))
@@ -140,6 +142,12 @@ fn render_replica(bucket: &Value, node: &Value) -> Markup {
             _ => "",
         } }
     }
+}
+
+/// Servers before 0.8.0 report only the configured address.
+fn address_of(node: &Value) -> String {
+    let reachable = field(node, "reachable_address").text().map(str::to_owned);
+    reachable.unwrap_or_else(|_| format_field(node, "client_address"))
 }
 
 fn is_up(node: &Value) -> bool {

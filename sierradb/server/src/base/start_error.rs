@@ -72,6 +72,7 @@ impl StartError {
             Self::Join(
                 JoinError::StaleCopy { .. }
                 | JoinError::NothingToReplace { .. }
+                | JoinError::NameTaken { .. }
                 | JoinError::OtherKeyRule { .. },
             ) => true,
             Self::Open(error) => matches!(

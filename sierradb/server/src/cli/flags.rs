@@ -115,7 +115,10 @@ pub struct ServeFlags {
     /// Number of nodes that the cluster starts with [default: the number of nodes listed in the configuration file, else 1]
     #[arg(short, long, value_name = "N")]
     pub node_count: Option<u64>,
-    /// Index of this node, starting at 0; required if the node count is above 1
+    /// Unique name of this node; with --seed, the node finds out by itself whether to found, join or replace
+    #[arg(long, value_name = "NAME")]
+    pub node_name: Option<String>,
+    /// Index of this node, starting at 0; required for each node that the cluster starts with, if there are several
     #[arg(short = 'i', long, value_name = "I")]
     pub node_index: Option<u64>,
     /// Availability zone or rack of this node; replicas are spread over the zones
@@ -361,6 +364,7 @@ impl ServeFlags {
             ("--key-rule", "partition.key_rule", self.key_rule.clone()),
             ("--node-count", "node.count", number(self.node_count)),
             ("--node-index", "node.index", number(self.node_index)),
+            ("--node-name", "node.name", self.node_name.clone()),
             ("--node-zone", "node.zone", self.node_zone.clone()),
             ("--allow-join", "cluster.allow_join", self.allow_join.then(|| "true".to_owned())),
             ("--join", "cluster.join", self.join.clone()),

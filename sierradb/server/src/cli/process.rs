@@ -199,6 +199,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
 fn configure(flags: &ServeFlags) -> Result<Config, ConfigError> {
     let started = config::collect_sources(flags.config.as_deref(), flags.settings())
         .and_then(|sources| config::load(&sources))
+        .and_then(config::read_secret_files)
         .and_then(|loaded| config::check(loaded, &config::detect_machine()))
         .and_then(|mut config| {
             config.log_control = Some(logging::start(&config.log, config::timestamp_mode())?);

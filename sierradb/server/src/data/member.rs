@@ -2,7 +2,7 @@
 //!
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
 //! single-node, founds a cluster, joins one or resumes as a member. `bootstrap` makes that decision for a directory that is not a
-//! member yet, `links` owns the cluster port, and `join` asks an existing node for admission.
+//! member yet, with `named` and `survey` if the node has a name. `links` owns the cluster port, and `join` asks an existing node for admission.
 //! `features` enables the flags of a new cluster.
 //!
 //! Invariants:
@@ -16,26 +16,40 @@ mod features;
 pub(crate) mod join;
 pub(crate) mod key_rule;
 mod links;
+mod named;
+mod survey;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb::{Database, DatabaseOptions};
+use sierradb::{Database, DatabaseOptions, OpenError};
 use sierradb_cluster::{
     BootstrapMode, ClusterSpec, JoinError, JoinInfo, Node, NodeOptions, StoredMembership,
     with_key_rule,
 };
 use sierradb_io::{Io, NodeId, Shutdown, TaskName};
 use tokio::sync::oneshot;
+use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::bootstrap::Bootstrapper;
+use self::bootstrap::{Beginning, Bootstrapper};
 use self::links::ClusterPort;
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::start_error::StartError;
 use crate::data::client_port::ClientPort;
 use crate::data::marker_files::{is_new_database, mark_if_new};
 use crate::data::node_key::{self, IdentityError};
+
+/// The most cluster ids that founders with names try, to find one with an even placement.
+const PLACEMENT_ATTEMPTS: u8 = 64;
+
+enum Started {
+    Single,
+    /// A node, with its peer id.
+    Node(Node, String),
+    /// The attempt has ended without a result, and must be repeated.
+    NotYet,
+}
 
 /// Starts a cluster node, if the settings or the data directory call for one, and returns it with its peer id. Returns
 /// `None` for a single-node server.
@@ -77,11 +91,15 @@ pub(crate) async fn start(
             // This node was going to replace a member that has since been removed from the cluster, so retry joining as
             // a new node.
             Err(StartError::Join(JoinError::NothingToReplace { .. }))
-                if cluster.join.is_some() && cluster.index.is_none() =>
+                if cluster.join.is_some() && cluster.index.is_none()
+                    || cluster.name_at_seeds().is_some() =>
             {
                 io.sleep(bootstrap::RETRY_PAUSE).await;
             }
-            started => break started?,
+            Ok(Started::NotYet) => {}
+            Ok(Started::Single) => break None,
+            Ok(Started::Node(node, peer_id)) => break Some((node, peer_id)),
+            Err(error) => return Err(error),
         }
     };
     config.cluster = started.is_some().then_some(cluster);
@@ -95,25 +113,36 @@ async fn start_on_port(
     port: &ClusterPort,
     client_port: &ClientPort,
     stop: &Shutdown,
-) -> Result<Option<(Node, String)>, StartError> {
+) -> Result<Started, StartError> {
     let known = Node::stored_membership(io, &config.dir).await?;
-    let member = known.as_ref().filter(|known| known.is_member);
-    let welcome = match member {
+    let asks_seeds = cluster.name_at_seeds().is_some();
+    let member = known.as_ref().filter(|it| it.is_member && !(it.is_removed && asks_seeds));
+    let found = match member {
         None => {
             let bootstrapper =
                 Bootstrapper::new(io, config, cluster, port, client_port, known.as_ref());
             bootstrapper.find_cluster(stop).await?
         }
-        Some(_) => None,
+        // Whether this node was a founder does not matter any more, unless release 0.4.0 wrote its record.
+        Some(member) if asks_seeds && member.charter.is_some() => Beginning::First,
+        Some(_) => Beginning::Configured,
+    };
+    let (is_first, welcome) = match found {
+        Beginning::Again => return Ok(Started::NotYet),
+        Beginning::Join(welcome) => (false, Some(*welcome)),
+        Beginning::First => (true, None),
+        Beginning::Configured => (false, None),
     };
     let told = welcome.as_ref().and_then(JoinInfo::cluster_name);
     let name = told.or(member.and_then(|member| member.cluster_name.as_deref()));
-    if let Some(name) = name.filter(|_| !cluster.is_name_chosen && cluster.count == 1) {
+    if let Some(name) =
+        name.filter(|_| !cluster.is_name_chosen && (cluster.count == 1 || asks_seeds))
+    {
         name.clone_into(&mut cluster.name);
         config.shown.insert("cluster.name", name.to_owned());
     }
     let is_named = cluster.is_name_chosen || name.is_some();
-    let index = cluster.index.map(to_node_id);
+    let index = cluster.index.filter(|_| !is_first).map(to_node_id);
     // A node that has joined a cluster keeps that cluster's partition count, bucket count, size limits and key rule,
     // even after all other nodes have left.
     let had_peers = member.is_some_and(|member| member.has_peers || member.has_changed);
@@ -123,14 +152,14 @@ async fn start_on_port(
             (welcome.node(), BootstrapMode::Joining(Box::new(welcome)))
         }
         _ if !cluster.is_wanted && !member.is_some_and(|member| member.has_peers) => {
-            return Ok(None);
+            return Ok(Started::Single);
         }
         (_, Some(_), Some(member)) if !member.has_peers && !member.has_changed => {
             return Err(StartError::Founder { dir: config.dir.clone() });
         }
-        (_, None, _) if cluster.count > 1 => {
+        (_, None, _) if cluster.count > 1 && !is_first => {
             let (nodes, factor) = (cluster.count, cluster.factor);
-            let cluster = cluster_id(config, cluster);
+            let cluster = founding_id(config, cluster, member);
             (index.unwrap_or(to_node_id(0)), BootstrapMode::Together { nodes, factor, cluster })
         }
         _ => {
@@ -145,11 +174,17 @@ async fn start_on_port(
     if has_own_rule {
         key_rule::create_data_dir(io, config).await?;
     }
+    let is_founding = matches!(beginning, BootstrapMode::Together { .. }) && asks_seeds;
+    let to_replace = match &beginning {
+        BootstrapMode::Joining(it) if cluster.auto_replace && !it.is_admitted() => Some(it.clone()),
+        _ => None,
+    };
     let options = NodeOptions {
         client_address: config.network.client_address.clone(),
         cluster_name: if is_named { cluster.name.clone() } else { String::new() },
         first_start_wait: port.discovery_timeout(),
         zone: cluster.zone.clone(),
+        name: cluster.node_name.clone(),
         replace_after: cluster.replace_after,
         copy_bytes_per_second: cluster.copy_bytes_per_second,
         ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
@@ -169,12 +204,37 @@ async fn start_on_port(
             return Err(error);
         }
     };
-    let node = opened.join_until(io.net().wrap_link(Arc::new(links)), stop).await?;
+    let (links, attempt) = (Arc::new(links), stop.child_token());
+    let joined = opened.join_until(io.net().wrap_link(links.clone()), &attempt);
+    let meanwhile = async {
+        if let Some(welcome) = &to_replace {
+            return Box::pin(named::request_replacement(io, config, cluster, &links, welcome))
+                .await;
+        }
+        // A founder can restart with a restored directory, or a cluster can appear.
+        if is_founding {
+            io.sleep(port.discovery_timeout() + named::FOUNDING_ATTEMPT).await;
+            attempt.cancel();
+        }
+        std::future::pending().await
+    };
+    let joined = tokio::select! {
+        biased; // only the first branch ends
+        joined = joined => joined,
+        never = meanwhile => match never {},
+    };
+    drop(links);
+    let node = match joined.map_err(StartError::from) {
+        Err(StartError::Open(OpenError::Interrupted)) if is_founding && !stop.is_cancelled() => {
+            return Ok(Started::NotYet);
+        }
+        joined => joined?,
+    };
     key_rule::apply_to_node(config, &node, has_own_rule).await?;
     if is_new && node.is_founder() {
         Box::pin(features::enable_initial(io, &node)).await;
     }
-    Ok(Some((node, peer_id)))
+    Ok(Started::Node(node, peer_id))
 }
 
 /// Overrides the local settings with the cluster's partition count, bucket count, segment size and transaction size
@@ -232,6 +292,45 @@ async fn load_identity(
 /// Converts a zero-based node index to a `NodeId`.
 pub(crate) fn to_node_id(index: u16) -> NodeId {
     NodeId(u32::from(index) + 1)
+}
+
+/// Returns the id of the cluster that this node founds with others. `member` is set if it has already done so.
+///
+/// The id determines the first placement. Founders with names run no release that expects [`cluster_id`], so they take the
+/// first of its variants that gives every node its share.
+fn founding_id(
+    config: &Config,
+    cluster: &ClusterConfig,
+    member: Option<&StoredMembership>,
+) -> u128 {
+    let id = cluster_id(config, cluster);
+    let stored = member.and_then(|it| it.charter.as_ref()).map(|it| it.cluster.as_u128());
+    if stored.map_or(member.is_some() || cluster.name_at_seeds().is_none(), |it| it == id) {
+        return id;
+    }
+    let imbalance = |id: u128| {
+        let spec = ClusterSpec {
+            cluster: Uuid::from_u128(id),
+            identity: Uuid::nil(),
+            founders: cluster.count,
+            factor: cluster.factor,
+            partition_count: config.database.partition_count,
+            bucket_count: config.database.bucket_count,
+            segment_size_bytes: 0,
+            max_transaction_bytes: 0,
+        };
+        spec.initial_imbalance().max(1)
+    };
+    let mut best = (imbalance(id), id);
+    for attempt in 0..PLACEMENT_ATTEMPTS {
+        if best.0 == 1 {
+            break;
+        }
+        let variant = xxh3_128(&[id.to_le_bytes().as_slice(), &[attempt]].concat());
+        let variant = with_key_rule(variant, config.key_rule);
+        best = best.min((imbalance(variant), variant));
+    }
+    best.1
 }
 
 /// Derives the cluster id from the settings that all nodes must share: cluster name, node count, replication factor,

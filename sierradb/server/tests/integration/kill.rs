@@ -19,6 +19,7 @@ mod joining;
 mod last_backup;
 mod members;
 mod mistakes;
+mod names;
 mod new_cluster;
 mod operator;
 mod ordered;

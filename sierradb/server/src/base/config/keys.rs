@@ -83,6 +83,8 @@ pub const KEYS: &[Key] = &[
         "Password of the user `default`. It has no command-line flag. If it is unset and the \
          users do not restrict `default`, clients need no login",
     ),
+    key("auth.password_file", ValueKind::Text, None)
+        .help("File that holds `auth.password`. A line break at its end is ignored"),
     key("auth.users", ValueKind::Secret, None)
         .help("Users that `ACL` commands cannot change, one line `user <name> <rule> …` for each"),
     key("auth.users_file", ValueKind::Text, None).help(
@@ -114,18 +116,25 @@ pub const KEYS: &[Key] = &[
         "Run a single server as the first node of a cluster that other nodes can join. Requires a \
          fixed port in `network.cluster_address`",
     ),
+    key("cluster.auto_replace", ValueKind::Switch, Some("false")).help(
+        "If the data directory is empty, replace the member with this `node.name` without waiting for \
+         `sierradb cluster replace`. Set it only if the server cannot start without its disk. It needs the \
+         same login as a join",
+    ),
     key("cluster.join", ValueKind::Text, None).help(
         "Client address (host:port) of a node in an existing cluster. A server with an empty data \
          directory joins that cluster",
     ),
     key("cluster.join_ca_file", ValueKind::Text, None).help(
-        "PEM file with the CA certificates to trust when contacting `cluster.join`. If set, the \
-         join request uses TLS",
+        "PEM file with the CA certificates to trust when joining a cluster. If set, the join \
+         request uses TLS",
     ),
     key("cluster.join_password", ValueKind::Secret, None).help(
         "Password of `cluster.join_user`. It has no command-line flag. The default is \
          `auth.password`",
     ),
+    key("cluster.join_password_file", ValueKind::Text, None)
+        .help("File that holds `cluster.join_password`. A line break at its end is ignored"),
     key("cluster.join_user", ValueKind::Text, Some("default")).help(
         "User that this node logs in as to join a cluster. It needs permission for `ECLUSTER`",
     ),
@@ -137,6 +146,8 @@ pub const KEYS: &[Key] = &[
         "Old `cluster.secret`, which is still accepted while you change the secret one node at a \
          time. Use `none` if the cluster had no secret",
     ),
+    key("cluster.previous_secret_file", ValueKind::Text, None)
+        .help("File that holds `cluster.previous_secret`. A line break at its end is ignored"),
     key("cluster.replace_after_ms", at_least(0), Some("900000")).help(
         "Milliseconds that a node may be down before its replicas are rebuilt on other nodes, if \
          there are more nodes than copies. 0 means never",
@@ -145,6 +156,8 @@ pub const KEYS: &[Key] = &[
         "Shared secret of at least 16 bytes. Only nodes with the same secret can connect to each \
          other. If unset, the cluster port requires no secret",
     ),
+    key("cluster.secret_file", ValueKind::Text, None)
+        .help("File that holds `cluster.secret`. A line break at its end is ignored"),
     key("cluster.seeds", ValueKind::List, Some("")).help(
         "Cluster addresses of other nodes, such as `/ip4/10.0.0.1/tcp/9191` or \
          `/dns4/node-1/tcp/9191`. In the environment, separate them with commas",
@@ -209,7 +222,12 @@ pub const KEYS: &[Key] = &[
     ),
     key("node.index", number(0, 65_534), None).help(
         "Index of this node, counted from 0. Required if `node.count` is above 1. With \
-         `cluster.join`, it names the node to replace",
+         `cluster.join`, it names the node to replace. With `node.name` and `cluster.seeds`, it is \
+         optional, and only an index below `node.count` makes the node a founder",
+    ),
+    key("node.name", ValueKind::Text, None).help(
+        "Unique name of this node, such as `db-0`, by which the cluster recognizes it after it has lost \
+         its disk. With `cluster.seeds`, a new node asks those whether to found, join or replace",
     ),
     key("node.zone", ValueKind::Text, None).help(
         "Availability zone or rack of this node, such as `eu-west-1a`. Once all nodes have one, the \

@@ -6,7 +6,7 @@
 //! other, and builds the [`Config`] that the rest of the server uses.
 //!
 //! Invariants:
-//! - Loading and checking are pure. Only the functions in `environment`, such as [`collect_sources`] and [`detect_machine`], look at the process.
+//! - Loading and checking are pure. Only [`read_secret_files`] and the functions in `environment`, such as [`collect_sources`] and [`detect_machine`], look at the process.
 //! - An unknown key in a file and an empty string are errors, so that a typo cannot silently drop a password.
 //! - Secrets never appear in [`Config::shown`], which is the source of `CONFIG GET`.
 
@@ -16,6 +16,7 @@ pub(crate) mod hints;
 pub mod keys;
 pub mod load;
 mod memory;
+mod secret_files;
 mod tls;
 mod value;
 
@@ -25,5 +26,7 @@ pub use environment::{collect_sources, detect_machine, timestamp_mode};
 pub(crate) use environment::{expand_tilde, parse_path};
 pub(crate) use keys::ValueKind;
 pub use load::{ConfigError, ConfigFile, FileFormat, LoadedSettings, Sources, load};
+pub(crate) use secret_files::read_secret;
+pub use secret_files::read_secret_files;
 pub use tls::{PlaintextPolicy, TlsConfig};
 pub use value::{Origin, Setting, Value};

@@ -141,6 +141,7 @@ impl Bundle<'_> {
         };
         let own = config::collect_sources(flags.config.as_deref(), flags.settings())
             .and_then(|sources| config::load(&sources))
+            .and_then(config::read_secret_files)
             .and_then(|loaded| config::check(loaded, &config::detect_machine()));
         let answers = match self.query_server(own.as_ref().ok()).await {
             Ok(answers) => Some(answers),

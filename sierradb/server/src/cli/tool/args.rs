@@ -18,6 +18,7 @@ impl ServerArgs {
             ("server", self.server.clone().filter(|_| !self.is_from_settings)),
             ("config", self.config.clone()),
             ("user", self.user.clone()),
+            ("password-file", self.password_file.clone()),
             ("cacert", path(&self.cacert)),
             ("cert", path(&self.cert)),
             ("key", path(&self.key)),
@@ -38,6 +39,9 @@ impl ServerArgs {
     /// Returns [`ConfigError`] if the configuration cannot be loaded, or does not identify one node.
     pub fn load_defaults(&mut self) -> Result<(), ConfigError> {
         self.password.take_if(|password| password.is_empty()); // an empty variable counts as unset
+        if let Some(path) = &self.password_file {
+            self.password = Some(config::read_secret("--password-file", path)?);
+        }
         if self.server.is_some() {
             return Ok(());
         }
@@ -48,6 +52,12 @@ impl ServerArgs {
             Ok(settings) => {
                 check_node_selected(&settings)?;
                 self.fill_from_settings(&settings);
+                if let Some(file) =
+                    settings.settings.get("auth.password_file").filter(|_| self.password.is_none())
+                {
+                    let Ok(path) = config::parse_path(&file.value.to_string());
+                    self.password = Some(config::read_secret("auth.password_file", &path)?);
+                }
                 Ok(())
             }
             Err(ConfigError(cause)) => {
@@ -92,7 +102,7 @@ fn check_node_selected(settings: &LoadedSettings) -> Result<(), ConfigError> {
 /// Arguments of `ping`.
 #[derive(Debug, Clone, Args)]
 pub struct PingArgs {
-    /// Check only that the server responds, not that it accepts appends
+    /// Check only that the server responds, not that it accepts appends; during startup, this needs http.address
     #[arg(long)]
     pub alive: bool,
     /// Do not fail if access is denied: query /readyz instead if http.address is set, otherwise check only that the server responds

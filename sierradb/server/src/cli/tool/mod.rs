@@ -32,7 +32,7 @@ pub use crate::data::resp_client::args::ServerArgs;
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs};
 pub use backup::{BackupArgs, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on};
 pub use bench::run_bench;
-pub use cluster::{ClusterAction, ClusterArgs, NodeArgs, run_cluster, run_cluster_on};
+pub use cluster::{ClusterAction, ClusterArgs, NodeArg, NodeArgs, run_cluster, run_cluster_on};
 pub use dump::{run_dump_events, run_dump_events_on};
 pub use group::{GroupAction, GroupArgs, run_group};
 pub use import::{run_import, run_import_on};

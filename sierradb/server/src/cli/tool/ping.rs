@@ -57,6 +57,14 @@ async fn check_health(io: &Io, args: &PingArgs) -> Health {
         Ok(health) => return health,
         Err(error) => error,
     };
+    // The client port is closed during startup, and a restart would only repeat that.
+    if let Some(address) = &args.server.http_address
+        && args.alive
+        && matches!(error, RespError::Unreachable { .. })
+        && matches!(query_http(io, address, "/livez").await, Ok(Health::Good))
+    {
+        return Health::Limited("the server is alive, but does not serve clients yet".to_owned());
+    }
     // Denied access does not fail a liveness check: the server is running, and restarting it would not fix a wrong
     // password.
     let is_denied = matches!(
@@ -70,7 +78,7 @@ async fn check_health(io: &Io, args: &PingArgs) -> Health {
     }
     match &args.server.http_address {
         _ if args.alive => Health::Good,
-        Some(address) => query_readyz(io, address).await.unwrap_or_else(|cause| {
+        Some(address) => query_http(io, address, "/readyz").await.unwrap_or_else(|cause| {
             Health::Bad(format!("failed to get http://{address}/readyz: {cause}"))
         }),
         None => Health::Limited(
@@ -117,18 +125,18 @@ fn health_from_info(info: &str) -> Health {
     }
 }
 
-/// Queries `/readyz` on the HTTP port, which needs no login.
-async fn query_readyz(io: &Io, address: &str) -> Result<Health, String> {
+/// Queries a health check on the HTTP port, which needs no login.
+async fn query_http(io: &Io, address: &str, path: &str) -> Result<Health, String> {
     let (host, port) = split_address(address).ok_or("expected host:port")?;
     let mut stream = io.net().connect(host, port).await.map_err(|error| error.kind.to_string())?;
-    let request = format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
     let mut reply = String::new();
     let read = stream.take(HTTP_REPLY_BYTES).read_to_string(&mut reply).await;
     read.map_err(|error| error.to_string())?;
     let (head, body) = reply.split_once("\r\n\r\n").ok_or("the reply is not HTTP")?;
     match (head.split(' ').nth(1), body.trim()) {
-        (Some("200"), "ready") => Ok(Health::Good),
+        (Some("200"), "ready" | "alive") => Ok(Health::Good),
         (Some("200"), warning) => Ok(Health::Limited(warning.to_owned())),
         (Some("503"), cause) => Ok(Health::Bad(cause.to_owned())),
         _ => Err(head.lines().next().unwrap_or_default().to_owned()),

@@ -4,7 +4,8 @@
 //! An empty data directory may mean that a member's disk is lost or unmounted, which the command line does not reveal.
 //! The server detects this case in three ways: the node that it asks to join may list a member at this server's address,
 //! other members may connect to this address expecting that member, or a member may answer at one of its seeds. A new
-//! node index is requested last, after every step that can fail.
+//! node index is requested last, after every step that can fail. A node that has a name and seeds [asks those](super::named)
+//! instead.
 
 use std::time::Duration;
 
@@ -24,18 +25,30 @@ use crate::data::member::join::{ClusterPreview, ContactNode, JoinFailure};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How a directory that is not a member starts.
+pub(super) enum Beginning {
+    /// As its settings say: as a single server, a first node, or one of several founders.
+    Configured,
+    /// As the first node of a cluster, whatever `node.count` says.
+    First,
+    /// With the node id that an existing cluster has assigned.
+    Join(Box<JoinInfo>),
+    /// The directory has changed, so the decision must be made again.
+    Again,
+}
 
 /// Determines whether a server whose data directory is not yet a member joins a cluster, replaces a member, or starts
 /// as configured.
 pub(super) struct Bootstrapper<'a> {
-    io: &'a Io,
-    config: &'a Config,
-    cluster: &'a ClusterConfig,
-    port: &'a ClusterPort,
+    pub(super) io: &'a Io,
+    pub(super) config: &'a Config,
+    pub(super) cluster: &'a ClusterConfig,
+    pub(super) port: &'a ClusterPort,
     client_port: &'a ClientPort,
-    known: Option<&'a StoredMembership>,
-    incarnation: Uuid,
+    pub(super) known: Option<&'a StoredMembership>,
+    pub(super) incarnation: Uuid,
     /// Locked while the store is open, so that a stop waits until it is closed.
     store_in_use: Mutex<()>,
 }
@@ -62,12 +75,15 @@ impl<'a> Bootstrapper<'a> {
         }
     }
 
-    /// Returns the `JoinInfo` message with which an existing cluster assigns this server a node id, or `None` if the
-    /// server should start from its own settings. Fails once `stop` is cancelled.
-    pub(super) async fn find_cluster(
-        &self,
-        stop: &Shutdown,
-    ) -> Result<Option<JoinInfo>, StartError> {
+    /// Decides how the server starts. Fails once `stop` is cancelled.
+    pub(super) async fn find_cluster(&self, stop: &Shutdown) -> Result<Beginning, StartError> {
+        let search = async {
+            if let Some(name) = self.cluster.name_at_seeds() {
+                return self.ask_seeds(name).await;
+            }
+            let welcome = self.search().await?;
+            Ok(welcome.map_or(Beginning::Configured, |it| Beginning::Join(Box::new(it))))
+        };
         let stopped = async {
             stop.cancelled().await;
             self.store_in_use.lock().await
@@ -75,12 +91,12 @@ impl<'a> Bootstrapper<'a> {
         tokio::select! {
             biased; // a stop takes priority
             _closed = stopped => Err(StartError::Interrupted),
-            found = Box::pin(self.search()) => found,
+            found = Box::pin(search) => found,
         }
     }
 
     /// Runs a step that opens and closes the store, which a stop must not interrupt.
-    async fn with_store<T>(&self, step: impl Future<Output = T>) -> T {
+    pub(super) async fn with_store<T>(&self, step: impl Future<Output = T>) -> T {
         let _in_use = self.store_in_use.lock().await;
         step.await
     }
@@ -299,7 +315,7 @@ impl<'a> Bootstrapper<'a> {
 
     /// Checks that the cluster in `preview` is reachable, that the data directory is writable and that the client port
     /// can be bound. Only then requests admission, with a new node index if needed.
-    async fn request_admission(
+    pub(super) async fn request_admission(
         &self,
         host: &ContactNode<'_>,
         preview: ClusterPreview,
@@ -319,6 +335,15 @@ impl<'a> Bootstrapper<'a> {
         .await?;
         self.client_port.bind_early().await?;
         let welcome = host.request_join(self.incarnation, number).await;
+        // Only this table is certain to be current. The contacted node may not have known the name before.
+        if let Some((name, welcome)) = self.cluster.node_name.as_ref().zip(welcome.as_ref().ok())
+            && let Some(node) = welcome.member_named(name).filter(|it| *it != welcome.node())
+            && !mutant!(self.io, name_not_looked_up)
+            && let Some(welcome) = self.welcome_as(node, welcome)
+        {
+            self.client_port.release();
+            return Ok(Ok(welcome));
+        }
         if !welcome.as_ref().is_ok_and(JoinInfo::is_admitted) {
             self.client_port.release();
         }
@@ -357,7 +382,15 @@ impl<'a> Bootstrapper<'a> {
             return Ok(None);
         }
         let index_of = |node: NodeId| u16::try_from(node.0 - 1).ok();
-        if let Some(node) = welcome.member_at(&own_address) {
+        if self.cluster.name_at_seeds().is_some() {
+            return Ok(None); // its place does not depend on its address or its index
+        }
+        let own_name = self.cluster.node_name.as_ref();
+        if let Some(node) = own_name.and_then(|name| welcome.member_named(name)) {
+            return Ok(index_of(node));
+        }
+        let may_be = |node: NodeId| own_name.is_none() || !welcome.has_name(node);
+        if let Some(node) = welcome.member_at(&own_address).filter(|node| may_be(*node)) {
             return Ok(self.cluster.index.or(index_of(node)));
         }
         // This server may be a member that is down and has lost its data, even though the contacted node lists no
@@ -365,7 +398,7 @@ impl<'a> Bootstrapper<'a> {
         if *may_lack_member && self.cluster.index.is_none() {
             let is_wanted = |call: &ForeignDial| match call {
                 ForeignDial::ForMember { cluster, node, .. } => {
-                    *cluster == own_cluster && node.is_some()
+                    *cluster == own_cluster && node.is_some_and(may_be)
                 }
                 ForeignDial::Unidentified => welcome.is_from_release_0_5(),
             };
@@ -384,7 +417,7 @@ impl<'a> Bootstrapper<'a> {
     }
 
     /// Compares a cluster's name with `cluster.name`, if that is configured. Otherwise this node adopts the name.
-    fn check_cluster_name(&self, name: Option<&str>) -> Result<(), JoinFailure> {
+    pub(super) fn check_cluster_name(&self, name: Option<&str>) -> Result<(), JoinFailure> {
         let own = &self.cluster.name;
         let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
         if let Some(theirs) = name.filter(|it| is_checked && *it != own) {
@@ -402,7 +435,7 @@ impl<'a> Bootstrapper<'a> {
     }
 }
 
-fn admission_error(address: &str, cause: String) -> StartError {
+pub(super) fn admission_error(address: &str, cause: String) -> StartError {
     StartError::NotAdmitted { address: address.to_owned(), cause }
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use sierradb_cluster::JoinInfo;
-use sierradb_io::{Io, cold_sort_by_key};
+use sierradb_io::{Io, NodeId, cold_sort_by_key};
 use sierradb_net::{multiaddr, socket_addr};
 use sierradb_protocol::command::{Acl, ECluster};
 use sierradb_protocol::{Command, ErrorCode, Value};
@@ -40,6 +40,16 @@ pub(crate) struct JoinFailure {
     pub(crate) is_transient: bool,
 }
 
+/// The advice for an unreachable node, which applies only if the setting named that node.
+const ADDRESS_ADVICE: &str = "; cluster.join must be the client address of a running node";
+
+impl JoinFailure {
+    /// Returns the cause for a node whose address came from a seed.
+    pub(crate) fn cause_at_seed(&self) -> &str {
+        self.cause.strip_suffix(ADDRESS_ADVICE).unwrap_or(&self.cause)
+    }
+}
+
 impl From<RespError> for JoinFailure {
     fn from(error: RespError) -> Self {
         let cause = match &error {
@@ -47,7 +57,7 @@ impl From<RespError> for JoinFailure {
                 "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default".to_owned()
             }
             RespError::Unreachable { .. } | RespError::Broken { .. } | RespError::Timeout { .. } => {
-                format!("{error}; cluster.join must be the client address of a running node")
+                format!("{error}{ADDRESS_ADVICE}")
             }
             _ => error.to_string(),
         };
@@ -113,6 +123,13 @@ impl<'a> ContactNode<'a> {
         send_join(self, &mut peer, ECluster::Join { incarnation, node })
             .await?
             .ok_or_else(unexpected_reply)
+    }
+
+    /// Confirms that the waiting directory replaces that of `node`.
+    pub(crate) async fn request_replacement(&self, node: NodeId) -> Result<(), JoinFailure> {
+        let index = u16::try_from(node.0 - 1).map_err(|_| unexpected_reply())?;
+        let mut peer = RespClient::connect(self.io, &self.server).await?;
+        Ok(peer.request(&Command::ECluster(ECluster::Replace(index))).await.map(drop)?)
     }
 }
 

@@ -20,6 +20,9 @@ pub struct ServerArgs {
     /// Password to log in with [default: from the local configuration, unless --server is given]
     #[arg(long, value_name = "PASSWORD", env = "SIERRA_AUTH_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
+    /// File that holds the password, which then takes the place of --password
+    #[arg(long, value_name = "FILE", value_parser = parse_path)]
+    pub password_file: Option<String>,
     /// Server configuration file to take the address and password from [default: ./sierra.toml, else ~/.config/sierradb/sierra.toml]
     #[arg(long, value_name = "FILE", value_parser = parse_path)]
     pub config: Option<String>,

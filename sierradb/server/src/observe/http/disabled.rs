@@ -18,6 +18,10 @@ impl HttpPort {
     pub(crate) fn attach_server(&self, _: &Arc<Shared>) {
         match *self {}
     }
+
+    pub(crate) fn report_removal(&self) {
+        match *self {}
+    }
 }
 
 pub(crate) fn send_traces(shared: &Arc<Shared>) {

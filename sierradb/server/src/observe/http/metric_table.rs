@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sierradb::removal::RemovalStats;
 use sierradb::{BucketStats, IndexStats, ScrubStats, Stats, StreamCacheStats};
-use sierradb_cluster::{BucketView, NodeView};
+use sierradb_cluster::{BucketView, NodeState, NodeView};
 use sierradb_io::NodeId;
 use sierradb_protocol::ErrorCode;
 
@@ -283,6 +283,10 @@ pub const METRICS: &[Metric] = &[
         it.nodes.iter().map(|node| labelled(node_index(node.node), u64::from(node.is_up))).collect()
     })
     .with_labels(&["node"]),
+    gauge("sierradb_node_drained", "1 if the node in the label is drained and holds no replica, so that it may be stopped, otherwise 0.", |it| {
+        it.nodes.iter().map(|node| labelled(node_index(node.node), u64::from(is_drained(node, &it.buckets)))).collect()
+    })
+    .with_labels(&["node"]),
     gauge("sierradb_buckets_led", "Buckets that this node leads. 0 on a single-node server.", |it| {
         scalar(it.led_buckets().count())
     }),
@@ -363,6 +367,12 @@ fn replication_lags(bucket: &BucketView) -> Samples {
         Some((labels, Value::Number(longest? - has.filter(|has| *has > 0)?)))
     };
     replicas().filter_map(lag).collect()
+}
+
+fn is_drained(node: &NodeView, buckets: &[BucketView]) -> bool {
+    let mut replicas = buckets.iter().flat_map(|it| it.replicas.iter().chain(&it.learners));
+    matches!(node.state, NodeState::Draining | NodeState::Leaving)
+        && replicas.all(|(holder, _)| *holder != node.node)
 }
 
 /// Converts a node id to the zero-based index that operators see.

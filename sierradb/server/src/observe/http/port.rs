@@ -1,6 +1,7 @@
 //! Accepts HTTP connections, and serves one request on each.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ struct HttpServer {
     io: Io,
     /// The server to report on. Unset until startup completes.
     server: Mutex<Weak<Shared>>,
+    /// Whether the server has stopped because its node was removed.
+    is_removed: AtomicBool,
     snapshots: Semaphore,
     closed: Shutdown,
 }
@@ -57,6 +60,7 @@ impl HttpPort {
         let site = Arc::new(HttpServer {
             io: io.clone(),
             server: Mutex::default(),
+            is_removed: AtomicBool::new(false),
             snapshots: Semaphore::new(MAX_SNAPSHOTS),
             closed: Shutdown::new(),
         });
@@ -66,6 +70,11 @@ impl HttpPort {
 
     pub(crate) fn attach_server(&self, shared: &Arc<Shared>) {
         *self.0.server() = Arc::downgrade(shared);
+    }
+
+    pub(crate) fn report_removal(&self) {
+        self.0.is_removed.store(true, Ordering::Relaxed);
+        *self.0.server() = Weak::new();
     }
 }
 
@@ -128,10 +137,16 @@ impl HttpServer {
         let server = self.server().upgrade();
         match (uri.path(), server) {
             ("/livez", _) => text_response(StatusCode::OK, "alive"),
-            ("/readyz" | "/metrics", None) => {
-                text_response(StatusCode::SERVICE_UNAVAILABLE, "starting")
+            ("/readyz" | "/caught-up" | "/metrics", None) => {
+                let state = if self.is_removed.load(Ordering::Relaxed) {
+                    "removed from the cluster"
+                } else {
+                    "starting"
+                };
+                text_response(StatusCode::SERVICE_UNAVAILABLE, state)
             }
             ("/readyz", Some(shared)) => readiness_response(&shared),
+            ("/caught-up", Some(shared)) => caught_up_response(&shared).await,
             ("/metrics", Some(shared)) => {
                 let _turn = self.snapshots.acquire().await;
                 let text = encode(Snapshot::take(shared).await, format);
@@ -139,7 +154,10 @@ impl HttpServer {
                 response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
                 response
             }
-            _ => text_response(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz"),
+            _ => text_response(
+                StatusCode::NOT_FOUND,
+                "not found; try /metrics, /livez, /readyz or /caught-up",
+            ),
         }
     }
 }
@@ -163,6 +181,16 @@ fn readiness_response(shared: &Shared) -> Response<Full<Bytes>> {
             text_response(StatusCode::SERVICE_UNAVAILABLE, &format!("appends are refused: {cause}"))
         }
     }
+}
+
+/// Answers `/caught-up`, which is `/readyz` once the node has caught up since its start.
+async fn caught_up_response(shared: &Shared) -> Response<Full<Bytes>> {
+    if let Some((node, cluster)) = shared.database.node().zip(shared.config.cluster.as_ref())
+        && let Err(reason) = node.check_caught_up(cluster.count).await
+    {
+        return text_response(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string());
+    }
+    readiness_response(shared)
 }
 
 fn text_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use sierradb::{DamagedPlace, Database};
 use sierradb_cluster::{
-    AnonymousAccess, AuthSummary, BucketView, MoveProgress, Node, NodeState, NodeView, TableError,
-    Zone,
+    AnonymousAccess, AuthSummary, BucketView, MoveProgress, Node, NodeName, NodeState, NodeView,
+    TableError, Zone,
 };
 use sierradb_io::NodeId;
 use sierradb_net::multiaddr;
@@ -195,6 +195,13 @@ fn scrub_status(database: &Database) -> Value {
     ])
 }
 
+/// Returns the recorded name of `node`, or else the one that it was started with, unless that is another node's.
+fn name_of(member: &Node, node: NodeId) -> Option<NodeName> {
+    let configured =
+        || member.configured_name_of(node).filter(|it| member.node_named(it).is_none());
+    member.name_of(node).or_else(configured)
+}
+
 fn simple_string(name: &str) -> Value {
     Value::Simple(name.to_owned())
 }
@@ -283,6 +290,8 @@ impl<'a> ClusterSnapshot<'a> {
                 AnonymousAccess::Refused => simple_string("refused"),
             };
             let stuck = member.map(|it| it.stuck_buckets(node.node)).unwrap_or_default();
+            let name = member.and_then(|it| name_of(it, node.node));
+            let address = member.map(|it| it.reachable_address_of(node));
             let status = match (node.refused, node.is_up) {
                 (Some(_), _) => "refused",
                 (None, true) => "up",
@@ -303,6 +312,11 @@ impl<'a> ClusterSnapshot<'a> {
                 ("stuck", Value::Array(stuck.into_iter().map(number).collect())),
                 ("zone", zone(member.and_then(|it| it.zone_of(node.node)))),
                 ("configured_zone", zone(member.and_then(|it| it.configured_zone_of(node.node)))),
+                ("name", name.map_or(Value::Null, |it| simple_string(it.as_str()))),
+                (
+                    "reachable_address",
+                    simple_string(address.as_ref().unwrap_or(&node.client_address)),
+                ),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())

@@ -1,6 +1,9 @@
 //! The command line of `sierradb cluster`.
 
+use std::str::FromStr;
+
 use clap::{Args, Subcommand};
+use sierradb_cluster::NodeName;
 
 use crate::cli::output::{EXIT_FAILED, EXIT_UNCHECKED};
 use crate::cli::tool::ServerArgs;
@@ -24,7 +27,7 @@ pub enum ClusterAction {
     CanStop(CanStopArgs),
     /// Move all replicas off a node, but keep it in the cluster
     Drain(NodeArgs),
-    /// Move all replicas off a node and remove it from the cluster; the node then shuts down
+    /// Move all replicas off a node and remove it from the cluster; the node then stops serving
     Remove(NodeArgs),
     /// Undo a drain: give the node its share of the replicas again
     Keep(NodeArgs),
@@ -50,9 +53,9 @@ pub struct WaitArgs {
 /// Arguments of `cluster can-stop`.
 #[derive(Debug, Clone, Args)]
 pub struct CanStopArgs {
-    /// Node number, as listed by `sierradb cluster status`
+    /// Number or name of the node, as listed by `sierradb cluster status`
     #[arg(value_name = "NODE", required_unless_present = "zone")]
-    pub node: Option<u16>,
+    pub node: Option<NodeArg>,
     /// Check all nodes of this zone together, instead of one node
     #[arg(long, value_name = "ZONE", conflicts_with = "node")]
     pub zone: Option<String>,
@@ -64,15 +67,34 @@ pub struct CanStopArgs {
 /// Arguments of the subcommands that change one node.
 #[derive(Debug, Clone, Args)]
 pub struct NodeArgs {
-    /// Node number, as listed by `sierradb cluster status`
+    /// Number or name of the node, as listed by `sierradb cluster status`
     #[arg(value_name = "NODE")]
-    pub node: u16,
+    pub node: NodeArg,
     /// Return at once, without waiting for the replicas to move
     #[arg(long)]
     pub no_wait: bool,
     /// The timeout and the server to connect to
     #[command(flatten)]
     pub wait: WaitArgs,
+}
+
+/// A node, as an operator refers to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NodeArg {
+    /// Its number.
+    Number(u16),
+    /// Its name.
+    Name(NodeName),
+}
+
+impl FromStr for NodeArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let by_name = |_| NodeName::try_from(text.to_owned()).map(Self::Name);
+        let node = text.parse().map(Self::Number).or_else(by_name);
+        node.map_err(|_| "expected a node number up to 65535, or a node name".to_owned())
+    }
 }
 
 impl ClusterAction {

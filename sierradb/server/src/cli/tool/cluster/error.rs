@@ -15,6 +15,8 @@ pub(super) enum ToolError {
     RemovesItself(u16),
     #[error("node {node} does not exist: `sierradb cluster status{flags}` lists the nodes")]
     NoSuchNode { node: u64, flags: String },
+    #[error("no node is named {name}: `sierradb cluster status{flags}` lists the nodes")]
+    NoSuchName { name: String, flags: String },
     #[error("no node is in zone {zone:?}: `sierradb cluster status{flags}` lists the zones")]
     NoSuchZone { zone: String, flags: String },
     #[error(

@@ -16,5 +16,5 @@ mod tests;
 mod view;
 mod wait;
 
-pub use args::{ClusterAction, ClusterArgs, NodeArgs};
+pub use args::{ClusterAction, ClusterArgs, NodeArg, NodeArgs};
 pub use run::{run_cluster, run_cluster_on};

@@ -6,7 +6,7 @@ use sierradb_io::Io;
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, ErrorCode};
 
-use super::args::{ClusterAction, ClusterArgs, NodeArgs};
+use super::args::{ClusterAction, ClusterArgs, NodeArg, NodeArgs};
 use super::error::ToolError;
 use super::goal::Goal;
 use super::view::ClusterView;
@@ -49,7 +49,7 @@ async fn run_action(
 ) -> Result<(), ToolError> {
     let flags = action.server_args().format_flags();
     let peer = &mut RespClient::connect(io, action.server_args()).await?;
-    let (order, goal, args) = match action {
+    let (change, args): (NodeChange, _) = match action {
         ClusterAction::Status(_) => {
             let view = ClusterView::fetch(peer, &flags).await?;
             status::print(&view, &mut console.stdout())?;
@@ -60,7 +60,7 @@ async fn run_action(
             let mut view = ClusterView::fetch(peer, &flags).await?;
             view.fetch_voter_status(peer).await?;
             let subject = match args.node {
-                Some(node) => can_stop::check_node(&view, node.into())?,
+                Some(node) => can_stop::check_node(&view, find_node(&view, &node)?.into())?,
                 None => can_stop::check_zone(&view, &args.zone.unwrap_or_default())?,
             };
             return print_line(console, &format!("{subject} can be stopped safely"));
@@ -76,26 +76,49 @@ async fn run_action(
             send_change(peer, ECluster::MovesResume, |view| !view.is_paused).await?;
             return print_line(console, "OK");
         }
-        ClusterAction::Drain(it) => (ECluster::Drain(it.node), Goal::Drained(it.node.into()), it),
-        ClusterAction::Remove(it) => (ECluster::Remove(it.node), Goal::Removed(it.node.into()), it),
-        ClusterAction::Keep(it) => (ECluster::Keep(it.node), Goal::Kept(it.node.into()), it),
-        ClusterAction::Replace(it) => {
-            (ECluster::Replace(it.node), Goal::Replaced(it.node.into()), it)
-        }
+        ClusterAction::Drain(it) => ((ECluster::Drain, Goal::Drained), it),
+        ClusterAction::Remove(it) => ((ECluster::Remove, Goal::Removed), it),
+        ClusterAction::Keep(it) => ((ECluster::Keep, Goal::Kept), it),
+        ClusterAction::Replace(it) => ((ECluster::Replace, Goal::Replaced), it),
     };
-    change_node(io, peer, order, goal, &args, console).await
+    change_node(io, peer, change, &args, console).await
+}
+
+/// The command and the goal for a node's number.
+type NodeChange = (fn(u16) -> ECluster, fn(u64) -> Goal);
+
+fn find_node(view: &ClusterView, node: &NodeArg) -> Result<u16, ToolError> {
+    let name = match node {
+        NodeArg::Number(number) => return Ok(*number),
+        NodeArg::Name(name) => name.as_str(),
+    };
+    let found = view.nodes.iter().find(|it| it.name.as_deref() == Some(name));
+    found
+        .and_then(|it| u16::try_from(it.id).ok())
+        .ok_or_else(|| ToolError::NoSuchName { name: name.to_owned(), flags: view.flags.clone() })
 }
 
 async fn change_node(
     io: &Io,
     peer: &mut RespClient,
-    order: ECluster,
-    goal: Goal,
+    (order, goal): NodeChange,
     args: &NodeArgs,
     console: &dyn ToolOutput,
 ) -> Result<(), ToolError> {
     let flags = args.wait.server.format_flags();
-    let (node, before) = (args.node, ClusterView::fetch(peer, &flags).await?);
+    let before = ClusterView::fetch(peer, &flags).await?;
+    let node = match find_node(&before, &args.node) {
+        // Only a complete list of names, from a node that reaches its leaders, shows that the node is not a member.
+        Err(ToolError::NoSuchName { name, .. })
+            if matches!(goal(0), Goal::Removed(_))
+                && before.nodes.iter().all(|it| it.name.is_some())
+                && before.outages().is_empty() =>
+        {
+            return print_line(console, &format!("nothing to remove: no member is named {name}"));
+        }
+        found => found?,
+    };
+    let (order, goal) = (order(node), goal(node.into()));
     if goal == Goal::Removed(before.own_id) && !args.no_wait && !before.is_single {
         return Err(ToolError::RemovesItself(node));
     }

@@ -8,16 +8,24 @@ use super::view::{ClusterView, Member};
 
 /// Prints the node table, followed by warnings and replica moves.
 pub(super) fn print(view: &ClusterView, out: &mut impl Write) -> std::io::Result<()> {
-    // The column of zones appears only if a node has one.
-    let zones = view.nodes.iter().filter_map(Member::running_zone);
-    let width = zones.map(|it| it.len().max("zone".len())).max();
-    let cell = |text: &str| width.map(|width| format!("{text:<width$}  ")).unwrap_or_default();
-    writeln!(out, "node  status   state     holds  leads  {}clients", cell("zone"))?;
+    // The columns of names and zones appear only if a node has one.
+    let column = |value: fn(&Member) -> Option<&str>| {
+        let width = view.nodes.iter().filter_map(value).map(|it| it.len().max("name".len())).max();
+        move |text: &str| width.map(|width| format!("{text:<width$}  ")).unwrap_or_default()
+    };
+    let (name_cell, zone_cell) = (column(|it| it.name.as_deref()), column(Member::running_zone));
+    writeln!(
+        out,
+        "node  {}status   state     holds  leads  {}clients",
+        name_cell("name"),
+        zone_cell("zone")
+    )?;
     for node in &view.nodes {
         let Member { id, status, state, holds, leads, address, reason, .. } = node;
-        let zone = cell(node.running_zone().unwrap_or("-"));
+        let name = name_cell(node.name.as_deref().unwrap_or("-"));
+        let zone = zone_cell(node.running_zone().unwrap_or("-"));
         let line = format!(
-            "{id:>4}  {status:<7}  {state:<8}  {holds:>5}  {leads:>5}  {zone}{address}  {reason}"
+            "{id:>4}  {name}{status:<7}  {state:<8}  {holds:>5}  {leads:>5}  {zone}{address}  {reason}"
         );
         writeln!(out, "{}", line.trim_end())?;
     }

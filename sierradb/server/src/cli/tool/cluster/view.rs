@@ -32,6 +32,7 @@ pub(super) struct ClusterView {
 #[derive(Debug, Default)]
 pub(super) struct Member {
     pub(super) id: u64,
+    pub(super) name: Option<String>,
     pub(super) status: String,
     pub(super) state: String,
     pub(super) address: String,
@@ -215,11 +216,13 @@ impl Member {
             ["node_id", "replicas", "leaders"].map(|name| number(node, name).unwrap_or(0));
         let [status, state, address, reason] =
             ["status", "state", "client_address", "reason"].map(|name| text(node, name));
+        let optional = |name| Some(text(node, name)).filter(|it| !it.is_empty());
         Self {
             id,
+            name: optional("name"),
             status,
             state,
-            address,
+            address: optional("reachable_address").unwrap_or(address),
             reason,
             holds,
             leads,
@@ -227,8 +230,8 @@ impl Member {
             anonymous: text(node, "anonymous"),
             users_digest: number(node, "users_digest"),
             stuck: numbers(node, "stuck"),
-            zone: Some(text(node, "zone")).filter(|it| !it.is_empty()),
-            configured_zone: Some(text(node, "configured_zone")).filter(|it| !it.is_empty()),
+            zone: optional("zone"),
+            configured_zone: optional("configured_zone"),
         }
     }
 
@@ -259,6 +262,11 @@ impl Member {
             _ if self.state == "joining" => format!(
                 "node {id} began to join but has never connected: check its log, cluster.secret and cluster address"
             ),
+            _ if let Some(name) = self.name.as_ref().filter(|_| self.state != "leaving") => {
+                format!(
+                    "node {id} ({name}) is down. If it was stopped for good, as by scaling down, run `sierradb cluster remove {name}{flags}`. While a bucket has no majority, start it again first"
+                )
+            }
             _ => format!("node {id} is down"),
         })
     }

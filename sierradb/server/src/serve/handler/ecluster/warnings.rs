@@ -30,6 +30,7 @@ pub(super) fn collect(member: &Node, nodes: &[NodeView], buckets: &[BucketView])
     });
     foreign
         .chain(nodes.iter().filter_map(|it| corruption_warning(member, it.node)))
+        .chain(nodes.iter().filter_map(|it| taken_name_warning(member, it.node)))
         .chain(down_zone_warnings(nodes, &zones, buckets))
         .chain(exposed)
         .chain(missing_zone_warning(member, nodes, &zones))
@@ -46,6 +47,16 @@ fn corruption_warning(member: &Node, node: NodeId) -> Option<String> {
             format_id_list("bucket", &buckets)
         )
     })
+}
+
+fn taken_name_warning(member: &Node, node: NodeId) -> Option<String> {
+    let name = member.configured_name_of(node)?;
+    let owner = member.node_named(&name).filter(|owner| *owner != node)?;
+    Some(format!(
+        "node {} was started with the name {name}, which node {} has: remove one of them, or restart it with another node.name",
+        node.0.saturating_sub(1),
+        owner.0.saturating_sub(1)
+    ))
 }
 
 /// Returns a warning for each zone whose nodes are all down. Drained nodes do not count.

@@ -1,0 +1,200 @@
+//! Validates the settings of nodes, replication and the cluster network.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use sierradb_cluster::{NodeName, Zone};
+use sierradb_net::{host_and_port, socket_addr};
+
+use super::{MdnsScope, Settings, Transport, config_error, split_address};
+use crate::base::config::load::ConfigError;
+use crate::base::config::value::Value;
+
+/// The settings of a server that is, or may become, a cluster node.
+#[derive(Debug, Clone)]
+pub struct ClusterConfig {
+    /// The cluster name. Nodes with a different name are refused.
+    pub name: String,
+    /// Whether `cluster.name` was set explicitly.
+    pub is_name_chosen: bool,
+    /// This node's index, from 0; `None` if it comes from the data directory or is assigned by the cluster.
+    pub index: Option<u16>,
+    /// This node's index if it may create the cluster: it is below `count`, and is given or implied by `cluster.allow_join`.
+    pub founder_index: Option<u16>,
+    /// The name of this node.
+    pub node_name: Option<NodeName>,
+    /// Whether an empty directory replaces the member with its name without an operator.
+    pub auto_replace: bool,
+    /// The zone that this node runs in.
+    pub zone: Option<Zone>,
+    /// The number of nodes that the cluster is created with (`node.count`).
+    pub count: u16,
+    /// Whether the settings ask for cluster mode. If false, the server runs in cluster mode only if its data directory
+    /// already records other nodes.
+    pub is_wanted: bool,
+    /// The client address of a member of the cluster to join. It is used only if this node's data directory is new.
+    pub join: Option<String>,
+    /// How long a node may be down before its replicas are rebuilt on other nodes. This requires more nodes than the
+    /// replication factor. Zero disables the rebuilding.
+    pub replace_after: Duration,
+    /// The maximum rate at which a bucket's log is copied to new replicas.
+    pub copy_bytes_per_second: u64,
+    /// The replication factor: the number of copies of each event.
+    pub factor: u16,
+    /// The address to listen on for other nodes; port 0 picks a free port.
+    pub listen: SocketAddr,
+    /// Addresses of other nodes, as multiaddrs.
+    pub seeds: Vec<String>,
+    /// The scope of mDNS discovery of other nodes.
+    pub mdns_scope: MdnsScope,
+    /// The transport between nodes.
+    pub transport: Transport,
+    /// How long a node with an empty data directory waits to hear from an existing cluster before it creates a
+    /// database.
+    pub call_wait: Duration,
+}
+
+impl ClusterConfig {
+    /// Returns the node's name if the node asks its seeds whether to found, join or replace.
+    pub fn name_at_seeds(&self) -> Option<&NodeName> {
+        self.node_name.as_ref().filter(|_| self.join.is_none() && !self.seeds.is_empty())
+    }
+}
+
+/// Validates the node, replication and cluster network settings. Returns `None` for a standalone server.
+pub(super) fn check_nodes(
+    settings: &mut Settings,
+    entries: u64,
+    warnings: &mut Vec<String>,
+) -> Result<Option<ClusterConfig>, ConfigError> {
+    settings.set_default("node.count", Value::Number(entries.max(1)));
+    let count = settings.number("node.count");
+    let join = settings.text("cluster.join").filter(|join| !join.is_empty());
+    let has_index = settings.text("node.index").is_some();
+    let node_name = settings.text("node.name").map(NodeName::try_from).transpose();
+    let node_name = node_name.map_err(|error| ConfigError(format!("node.name: {error}")))?;
+    let seeds = settings.list("cluster.seeds");
+    let asks_seeds = node_name.is_some() && join.is_none() && !seeds.is_empty();
+    let may_join = join.is_some() || asks_seeds;
+    let auto_replace = settings.boolean("cluster.auto_replace");
+    if auto_replace && !asks_seeds {
+        return config_error(
+            "cluster.auto_replace requires node.name and cluster.seeds, and no cluster.join",
+        );
+    }
+    if count > 1 && !has_index && !may_join {
+        return config_error(
+            "node.index is required when node.count > 1 (use --node-index or set it in the config file)",
+        );
+    }
+    // Default the index to 0 only if the node is not joining. The cluster assigns an index to a joining node, and would
+    // treat index 0 as a request to replace the first node.
+    if !may_join {
+        settings.set_default("node.index", Value::Number(0));
+    }
+    let index = settings.number("node.index");
+    if index >= count && !may_join {
+        return config_error(format!(
+            "node index {index} is out of bounds for count {count} (the first node has index 0)"
+        ));
+    }
+    let zone = settings.text("node.zone").map(Zone::try_from).transpose();
+    let zone = zone.map_err(|error| ConfigError(format!("node.zone: {error}")))?;
+    let uses_mdns = count > 1 && seeds.is_empty() && join.is_none();
+    settings.set_default("network.mdns", Value::Switch(uses_mdns));
+    if let Some(seed) = seeds.iter().find(|seed| host_and_port(seed).is_none()) {
+        return config_error(format!(
+            "invalid seed address: {seed}; expected /ip4/<ip>/tcp/<port>"
+        ));
+    }
+    let mdns_scope = match settings.boolean("network.mdns") {
+        false => MdnsScope::Off,
+        true if settings.is_explicit("network.mdns") || settings.is_explicit("cluster.name") => {
+            MdnsScope::LocalNetwork
+        }
+        true => MdnsScope::ThisMachine,
+    };
+    let cluster_address = settings.text("network.cluster_address").unwrap_or_default();
+    let listen = socket_addr(&cluster_address).ok_or_else(|| {
+        ConfigError(format!(
+            "invalid cluster address: {cluster_address}; expected /ip4/<ip>/tcp/<port>"
+        ))
+    })?;
+    let name = settings.text("cluster.name").unwrap_or_default();
+    if name.is_empty() || name.len() > 255 {
+        return config_error("cluster.name must be 1 to 255 bytes long");
+    }
+    if count > 1 && !settings.boolean("network.cluster_enabled") {
+        return config_error("network.cluster_enabled = false requires node.count = 1");
+    }
+    let may_grow = count == 1 && listen.port() != 0 && settings.boolean("network.cluster_enabled");
+    if let Some(join) = join.as_ref().filter(|it| !is_client_address(it)) {
+        return config_error(format!(
+            "cluster.join must be the client address of a node, such as 10.0.0.1:9090; found {join}"
+        ));
+    }
+    let is_first = count == 1 && settings.boolean("cluster.allow_join");
+    if is_first || may_join {
+        let key = match is_first {
+            true => "cluster.allow_join",
+            false if asks_seeds => "node.name with cluster.seeds",
+            false => "cluster.join",
+        };
+        check_reachable(key, listen, settings)?;
+    }
+    if count == 1 && !may_grow && !seeds.is_empty() {
+        return config_error("cluster.seeds requires node.count above 1");
+    }
+    // The upper bound for the replication factor.
+    let nodes = if is_first || join.is_some() || asks_seeds && count == 1 {
+        u64::from(u16::MAX)
+    } else {
+        count
+    };
+    settings.set_default("replication.factor", Value::Number(nodes.min(3)));
+    let factor = settings.number("replication.factor");
+    if factor > nodes {
+        warnings.push(format!(
+            "replication.factor {factor} is more than node.count {count}; using {count}"
+        ));
+    }
+    let small = |number: u64| u16::try_from(number).expect("node indexes fit in u16");
+    Ok((count > 1 || may_grow).then(|| ClusterConfig {
+        name,
+        is_name_chosen: settings.is_explicit("cluster.name"),
+        index: has_index.then(|| small(index)),
+        founder_index: ((has_index || is_first) && index < count).then(|| small(index)),
+        node_name,
+        auto_replace,
+        zone,
+        count: small(count),
+        is_wanted: count > 1 || is_first || may_join,
+        join,
+        replace_after: Duration::from_millis(settings.number("cluster.replace_after_ms")),
+        copy_bytes_per_second: settings.number("replication.copy_bytes_per_second"),
+        factor: small(factor.min(nodes)),
+        listen,
+        seeds,
+        mdns_scope,
+        transport: Transport::Libp2p,
+        call_wait: sierradb_net::limits::LINK_FOREIGN_DIAL_WAIT,
+    }))
+}
+
+fn is_client_address(address: &str) -> bool {
+    !address.starts_with('/') && split_address(address).is_some_and(|(_, port)| port != 0)
+}
+
+/// Checks that cluster networking is enabled and uses a fixed port. Joining requires a fixed port, because nodes
+/// reconnect to each other at their last known addresses.
+fn check_reachable(key: &str, listen: SocketAddr, settings: &Settings) -> Result<(), ConfigError> {
+    if !settings.boolean("network.cluster_enabled") {
+        return config_error(format!("{key} requires network.cluster_enabled = true"));
+    }
+    if listen.port() == 0 {
+        return config_error(format!(
+            "{key} requires a fixed cluster port, so that other nodes can reconnect after a restart; add --cluster-address /ip4/0.0.0.0/tcp/9191"
+        ));
+    }
+    Ok(())
+}

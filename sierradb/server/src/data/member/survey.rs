@@ -1,0 +1,249 @@
+//! Asks the seeds what they are, and decides from their answers whether a node with a name may create a cluster.
+//!
+//! # Invariant
+//!
+//! A cluster is created only if every founder has answered, and no answer shows that a cluster exists. Silence never
+//! allows it.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use sierradb_cluster::{JoinInfo, VisitedNode};
+use sierradb_io::cold_sort_by_key;
+use sierradb_net::{Candidate, DirectoryState, Links, ProbeError, Visited, host_and_port};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::base::config::{ClusterConfig, Config, split_address};
+use crate::base::messages::format_id_list;
+
+/// The answers of one round of visits.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The members that have answered, those with the newest node table first.
+    pub(super) members: Vec<SeedMember>,
+    /// The other founders, by index.
+    founders: BTreeMap<u16, FounderState>,
+    /// An answer that forbids creating a cluster, and its remedy.
+    conflict: Option<String>,
+}
+
+/// A member of a cluster.
+#[derive(Debug)]
+pub(super) struct SeedMember {
+    pub(super) welcome: JoinInfo,
+    /// Where to send it commands.
+    pub(super) client_address: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum FounderState {
+    Empty,
+    /// It is empty, and has begun to create the cluster with the other founders.
+    Founding,
+    HasEvents,
+}
+
+/// What a node does if no member has answered.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// It creates the cluster together with the other founders.
+    FoundTogether,
+    /// It becomes the first member, which the others then join.
+    BecomeFirst,
+    /// It waits for other nodes.
+    Wait(String),
+    /// It waits for an operator.
+    Blocked(String),
+}
+
+/// Returns the id by which the founders of one cluster recognize each other before they know its fixed settings, which can
+/// come from a restored directory.
+pub(super) fn founders_id(cluster: &ClusterConfig) -> u128 {
+    xxh3_128(&[&cluster.count.to_le_bytes(), cluster.name.as_bytes()].concat())
+}
+
+impl Survey {
+    /// Visits all seeds at once, and also a member that has connected to this node.
+    pub(super) async fn take(links: &Links, config: &Config, cluster: &ClusterConfig) -> Self {
+        let mut seed_of = BTreeMap::from_iter(links.last_caller().map(|it| (it.clone(), it)));
+        let resolved = join_all(cluster.seeds.iter().map(|seed| links.resolve_seed(seed))).await;
+        for (seed, addresses) in cluster.seeds.iter().zip(resolved) {
+            seed_of.extend(addresses.into_iter().map(|address| (address, seed.clone())));
+        }
+        let answers = join_all(seed_of.keys().map(|address| links.visit(address))).await;
+        let mut survey = Self::default();
+        for ((address, seed), answer) in seed_of.iter().zip(answers) {
+            // A certificate is issued for the name of a seed, and not for the addresses behind it.
+            let tls_host = host_and_port(seed)
+                .filter(|_| seed.starts_with("/dns") && config.join_authorities.is_some());
+            if let Err(problem) = survey.add(cluster, address, tls_host.map(|it| it.0), answer) {
+                survey.conflict = Some(format!("the node at {address} {problem}"));
+            }
+        }
+        cold_sort_by_key(&mut survey.members, |it| u64::MAX - it.welcome.table_version());
+        survey
+    }
+
+    /// Records one answer. Fails with a problem that forbids creating a cluster.
+    fn add(
+        &mut self,
+        cluster: &ClusterConfig,
+        address: &str,
+        tls_host: Option<String>,
+        answer: Result<Visited, ProbeError>,
+    ) -> Result<(), &'static str> {
+        const OF_CLUSTER: &str = "has met an existing cluster. Start the members of that cluster. Only to discard all data and start over, stop all nodes and empty their data directories";
+        const UNKNOWN: &str = "answers but fails the handshake. Check that the seed is a cluster address, and that both nodes have the same cluster.secret";
+        let (index, state) = match answer {
+            Ok(Visited::Own) | Err(ProbeError::Unreachable(_)) => return Ok(()),
+            Err(_) => return Err(UNKNOWN),
+            Ok(Visited::Unassigned { cluster: Links::FOUNDING, .. }) => {
+                return Err(
+                    "is about to create a database with --allow-join. Give it a node.name, or remove that seed",
+                );
+            }
+            Ok(Visited::Unassigned { candidate: None, .. }) => return Ok(()),
+            Ok(Visited::Unassigned { cluster: id, candidate: Some(candidate) }) => {
+                match (candidate.founder, candidate.directory) {
+                    (_, DirectoryState::KnowsCluster) => return Err(OF_CLUSTER),
+                    (None, DirectoryState::Empty) => return Ok(()),
+                    (None, DirectoryState::HasEvents) => {
+                        return Err(
+                            "holds events, but is not a founder. Give it a node.index below node.count, or empty its data directory",
+                        );
+                    }
+                    (Some(_), _) if id != founders_id(cluster) => {
+                        return Err(
+                            "has another cluster.name or node.count. Give all founders the same settings",
+                        );
+                    }
+                    (Some(index), DirectoryState::Empty) => (index, FounderState::Empty),
+                    (Some(index), DirectoryState::HasEvents) => (index, FounderState::HasEvents),
+                }
+            }
+            Ok(Visited::Node(node, message)) => {
+                match VisitedNode::decode(node, address, &message).ok_or(UNKNOWN)? {
+                    VisitedNode::Member { welcome, client_address } => {
+                        let port = split_address(&client_address).map(|(_, port)| port);
+                        let by_name =
+                            tls_host.zip(port).map(|(host, port)| format!("{host}:{port}"));
+                        let client_address = by_name.unwrap_or(client_address);
+                        self.members.push(SeedMember { welcome: *welcome, client_address });
+                        return Ok(());
+                    }
+                    VisitedNode::OfCluster => return Err(OF_CLUSTER),
+                    VisitedNode::Founder => {
+                        let index = u16::try_from(node.0.saturating_sub(1)).map_err(|_| UNKNOWN)?;
+                        (index, FounderState::Founding)
+                    }
+                }
+            }
+        };
+        self.founders.entry(index).and_modify(|it| *it = state.max(*it)).or_insert(state);
+        Ok(())
+    }
+
+    /// Decides what the node `own` does, of a cluster that has `count` founders.
+    pub(super) fn decide(&self, own: Candidate, count: u16) -> Decision {
+        let blocked = |reason: &str| Decision::Blocked(reason.to_owned());
+        let index = match (own.directory, own.founder) {
+            (DirectoryState::KnowsCluster, _) => {
+                let conflict = self.conflict.as_ref().map(|it| format!(". Also, {it}"));
+                return Decision::Blocked(format!(
+                    "this node has met an existing cluster, and waits for one of its members. Only to discard that cluster, stop all nodes and empty their data directories{}",
+                    conflict.unwrap_or_default()
+                ));
+            }
+            _ if let Some(conflict) = &self.conflict => return blocked(conflict),
+            (DirectoryState::HasEvents, None) => {
+                return blocked(
+                    "this node holds events, but is not a founder. Give it a node.index below node.count, or empty its data directory",
+                );
+            }
+            (DirectoryState::Empty, None) => {
+                return Decision::Wait("waiting for a member to answer at a seed".to_owned());
+            }
+            (_, Some(index)) => index,
+        };
+        let with = |state: Option<FounderState>| -> Vec<u64> {
+            let others = (0..count).filter(|it| *it != index);
+            others.filter(|it| self.founders.get(it).copied() == state).map(u64::from).collect()
+        };
+        let list = |indexes: &[u64]| format_id_list("founder", indexes);
+        let [missing, founding, restored] =
+            [None, Some(FounderState::Founding), Some(FounderState::HasEvents)].map(with);
+        let has_events = own.directory == DirectoryState::HasEvents;
+        if self.founders.contains_key(&index) {
+            Decision::Blocked(format!(
+                "another node has the index {index} too. Give each node its own node.index"
+            ))
+        } else if restored.len() + usize::from(has_events) > 1 {
+            Decision::Blocked(format!(
+                "events are in the data directory of {}{}, but only one can begin the cluster. Empty the others",
+                list(&restored),
+                if has_events { " and of this node" } else { "" }
+            ))
+        } else if !missing.is_empty() {
+            Decision::Wait(format!(
+                "waiting for {} to answer at a seed, or for a member of an existing cluster",
+                list(&missing)
+            ))
+        } else if !restored.is_empty() {
+            Decision::Wait(format!(
+                "waiting for {} to begin the cluster with its events",
+                list(&restored)
+            ))
+        } else if has_events && !founding.is_empty() {
+            // That founder may have met an earlier directory of this node, and may be about to create a cluster with it.
+            Decision::Wait(format!(
+                "waiting for {} to notice the events of this node",
+                list(&founding)
+            ))
+        } else if has_events || count == 1 {
+            Decision::BecomeFirst
+        } else {
+            Decision::FoundTogether
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Decides for founder 0 of three. Each letter is the state of a further founder.
+    fn decide(directory: DirectoryState, others: &str) -> Decision {
+        let state = |letter| match letter {
+            'e' => Some(FounderState::Empty),
+            'f' => Some(FounderState::Founding),
+            'h' => Some(FounderState::HasEvents),
+            _ => None,
+        };
+        let founders = (1..).zip(others.chars()).filter_map(|(at, it)| Some((at, state(it)?)));
+        let survey = Survey { founders: founders.collect(), ..Survey::default() };
+        survey.decide(Candidate { founder: Some(0), directory }, 3)
+    }
+
+    #[test]
+    fn a_cluster_is_created_only_with_all_founders_and_at_most_one_history() {
+        for others in "-efh".chars().flat_map(|a| "-efh".chars().map(move |b| format!("{a}{b}"))) {
+            let together = decide(DirectoryState::Empty, &others);
+            assert_eq!(
+                together == Decision::FoundTogether,
+                !others.contains(['-', 'h']),
+                "{others}"
+            );
+            assert_ne!(together, Decision::BecomeFirst);
+            let first = decide(DirectoryState::HasEvents, &others);
+            assert_eq!(first == Decision::BecomeFirst, others == "ee", "{others}");
+            assert_ne!(first, Decision::FoundTogether);
+            assert!(matches!(decide(DirectoryState::KnowsCluster, &others), Decision::Blocked(_)));
+        }
+    }
+
+    #[test]
+    fn a_waiting_node_names_the_missing_founders() {
+        let Decision::Wait(text) = decide(DirectoryState::Empty, "e-") else { panic!() };
+        assert!(text.starts_with("waiting for founder 2 "), "{text}");
+    }
+}
