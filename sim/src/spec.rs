@@ -93,6 +93,9 @@ pub struct Settings {
     /// Number of zones, to which the machines belong in turn. Zero means none. See [`RunSpec::has_zones`].
     #[serde(default)]
     pub zones: u8,
+    /// Whether the nodes have names, and all have the same command line. See [`RunSpec::has_names`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_names: bool,
     /// Whether a node, at its very first start, waits to see if members of an existing cluster contact it. A node that
     /// restarts on an empty disk always waits.
     #[serde(default)]
@@ -341,6 +344,11 @@ impl RunSpec {
     /// Returns whether the servers have zones. They need the role `members`, which tracks the moves that zones cause.
     pub fn has_zones(&self) -> bool {
         self.settings.zones > 0 && self.roles.iter().any(|role| matches!(role, Role::Members(_)))
+    }
+
+    /// Returns whether the nodes have names. They need the role `members`, which tracks the changes of the node table.
+    pub fn has_names(&self) -> bool {
+        self.settings.has_names && self.roles.iter().any(|role| matches!(role, Role::Members(_)))
     }
 
     /// Returns whether the run has the role `users`.

@@ -216,6 +216,7 @@ fn random_settings(rng: &mut Prng, trouble: FaultClass) -> Settings {
         factor: 1,
         spares: 0,
         zones: 0,
+        has_names: false,
         listens_at_first: false,
         is_new_database: true,
         is_focused: false,

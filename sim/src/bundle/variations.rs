@@ -300,6 +300,7 @@ fn build_settings(
         factor: 1,
         spares: 0,
         zones: 0,
+        has_names: false,
         listens_at_first: false,
         is_new_database: false,
         is_focused: false,

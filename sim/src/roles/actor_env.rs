@@ -334,6 +334,11 @@ impl HaltGuard<'_> {
         }
         let first = fleet.machine(machine);
         fleet.factor.set(3);
+        // With names, the restored node waits for two further founders. Two nodes would have another factor.
+        let others = fleet.with_status(MemberStatus::Spare).into_iter().filter(|it| *it != machine);
+        let others: Vec<_> = others.take(joiners.min(2)).collect();
+        let others = others.iter().filter(|_| others.len() == 2).copied();
+        *fleet.founders.borrow_mut() = others.chain([machine]).collect();
         let successor = users::begin_era(env, machine);
         first.disk_changes.set(first.disk_changes.get() + 1);
         first.status.set(MemberStatus::Member);

@@ -4,7 +4,7 @@
 //! faults, the cluster must [converge](convergence) on exactly those states. Unsafe or invalid commands must be rejected, and safe
 //! commands accepted. [`losses`] destroys disks and machines, and [`directory_copies`] starts servers on directories that the
 //! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery. [`zones`] changes and
-//! cuts off zones, and [`addresses`] moves nodes to other addresses.
+//! cuts off zones, [`addresses`] moves nodes to other addresses, and [`names`] gives all nodes one command line.
 
 mod addresses;
 mod commands;
@@ -13,6 +13,7 @@ mod directory_copies;
 mod era;
 mod joins;
 mod losses;
+mod names;
 mod operator;
 mod replies;
 mod zones;
@@ -38,6 +39,9 @@ pub(super) const BUGS: &[Mutant] = &[
     server_bug("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
     server_bug("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
     server_bug("seeds_not_asked", "an empty first node at a new address creates a second database", 20),
+    server_bug("name_not_looked_up", "a member with a name that lost its disk joins as a new node", 400),
+    server_bug("restored_node_founds", "a restored founder serves beside the cluster of its seeds", 100),
+    server_bug("ready_before_votes", "/caught-up passes before the votes of a replaced node are back", 200),
     server_bug("copy_keeps_running", "a copy of a running node is not stopped", 300),
     server_bug("divergence_ignored", "a replica with a different history is accepted", 300),
     cluster_bug(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
@@ -138,6 +142,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     let mut script = random_changes(rng, spec);
     zones::assign_zones(&mut script, spec);
     addresses::add_steps(&mut script, spec);
+    names::assign_names(spec);
     vec![script]
 }
 
@@ -212,7 +217,9 @@ fn random_step(rng: &mut Prng, kinds: u64, favourite: u8) -> Option<Step> {
 
 pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResult {
     let mut operator = Operator::new(env);
-    if (env.has_fast_replacement() || env.spec().has_zones()) && operator.is_cluster() {
+    if (env.has_fast_replacement() || env.spec().has_zones() || env.spec().has_names())
+        && operator.is_cluster()
+    {
         operator.begin_changes().await?; // the cluster may change by itself
     }
     for TimedStep { at_ms, step } in script {

@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::compare::pick;
+pub(super) use self::http::HTTP_PORT;
 use self::poller::Poller;
+pub(super) use self::poller::http_get;
 pub use self::script::run_script;
 use super::{ActorEnv, Script, TimedStep};
 use crate::mutants::{Mutant, server_bug};

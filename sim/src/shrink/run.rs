@@ -113,6 +113,7 @@ impl Shrinker<'_, RunSpec> {
         }
         self.try_change(|spec| spec.settings.listens_at_first = false);
         self.try_change(|spec| spec.settings.zones = 0);
+        self.try_change(|spec| spec.settings.has_names = false);
     }
 
     fn shrink_machine(&mut self) {

@@ -87,6 +87,8 @@ pub struct Machine {
     pub bare_start_ms: Cell<u64>,
     /// Whether the log has suffered bit rot.
     pub has_bit_rot: Cell<bool>,
+    /// Whether a removed node with a name is restarted, which makes it join again. Otherwise it counts as scaled down.
+    pub may_rejoin: Cell<bool>,
     /// Whether the harness should keep this machine's server running, restarting it after crashes.
     pub(super) should_run: Cell<bool>,
     /// Whether restarts are disabled after the next start.
@@ -111,6 +113,8 @@ pub struct Fleet {
     pub addresses: Arc<ClusterAddresses>,
     /// The replication factor of the present cluster.
     pub factor: Cell<u8>,
+    /// The machines that `node.count` counts in a run with names, by their `node.index`.
+    pub founders: RefCell<Vec<usize>>,
     /// When the last network fault between two machines ends, keyed by `(lower, higher)` machine number.
     pub(super) parted_until_ms: RefCell<BTreeMap<(usize, usize), u64>>,
     /// When each active two-way partition began, with the same keys.
@@ -146,6 +150,19 @@ impl Machine {
         self.host.make_dir(DIR);
         self.bare_start_ms.set(0);
         self.disk_changes.set(self.disk_changes.get() + 1);
+    }
+
+    /// Returns the file `cluster` of the data directory, or an empty table.
+    pub fn cluster_record(&self) -> toml::Table {
+        let file = self.host.current_image(format!("{DIR}/cluster"));
+        file.and_then(|it| String::from_utf8(it).ok()?.parse().ok()).unwrap_or_default()
+    }
+
+    /// Returns whether the data directory records that its node was removed.
+    pub fn knows_of_removal(&self) -> bool {
+        let record = self.cluster_record();
+        let rows = record.get("table").and_then(|it| it.get("rows")?.as_array());
+        rows.is_some_and(|rows| rows.iter().all(|row| row.get("node") != record.get("node")))
     }
 
     /// Asks the harness to start the server and to restart it after every crash.
@@ -195,6 +212,7 @@ impl Fleet {
             disk_changes: Cell::new(0),
             bare_start_ms: Cell::new(0),
             has_bit_rot: Cell::new(false),
+            may_rejoin: Cell::new(false),
             should_run: Cell::new(number < founders),
             starts_once: Cell::new(false),
             stop_request: Cell::new(None),
@@ -206,6 +224,7 @@ impl Fleet {
         let fleet = Self {
             machines: hosts.iter().enumerate().map(machine).collect(),
             factor: Cell::new(spec.settings.factor.min(spec.settings.nodes)),
+            founders: RefCell::new((0..founders).collect()),
             spec,
             addresses: Arc::default(),
             parted_until_ms: RefCell::default(),
@@ -342,6 +361,28 @@ impl Fleet {
         self.spec.seed.is_multiple_of(4)
     }
 
+    /// Returns whether a node with a name replaces its lost directory without the operator.
+    pub fn replaces_itself(&self) -> bool {
+        self.spec.has_names() && !self.spec.seed.is_multiple_of(3)
+    }
+
+    /// Returns the settings of a node with a name. Its seeds stand for a DNS name of all machines.
+    pub fn named_settings(&self, number: usize) -> BTreeMap<String, String> {
+        let founders = self.founders.borrow();
+        let index = founders.iter().position(|it| *it == number).unwrap_or(founders.len() + number);
+        let seed = |it: &Machine| format!("'/dns4/{}/tcp/9191'", it.name);
+        let seeds: Vec<_> = self.machines.iter().map(seed).collect();
+        let settings = [
+            ("node.name", format!("'{}'", self.machine(number).name)),
+            ("node.index", index.to_string()),
+            ("node.count", founders.len().to_string()),
+            ("cluster.seeds", format!("[{}]", seeds.join(", "))),
+            ("cluster.auto_replace", self.replaces_itself().to_string()),
+            ("replication.factor", self.factor.get().to_string()),
+        ];
+        settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
     /// Returns the TOML configuration for the next start of the server on machine `number`.
     pub fn server_toml(&self, number: usize) -> String {
         let (machine, founders) = (self.machine(number), self.spec.settings.nodes);
@@ -377,6 +418,13 @@ impl Fleet {
             settings.remove(KEY_RULE); // a joining node must adopt the cluster's rule
         }
         settings.extend(machine.own_settings.borrow().clone());
+        let is_node = machine.launch.get() != StartMode::Single
+            && machine.status.get() != MemberStatus::Impostor;
+        if self.spec.has_names() && is_node {
+            settings
+                .retain(|key, _| !["cluster.join", "cluster.allow_join"].contains(&key.as_str()));
+            settings.extend(self.named_settings(number));
+        }
         settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect()
     }
 }

@@ -216,7 +216,11 @@ impl Node {
             }
             None => {}
         }
-        if self.up_at_ms.is_some_and(|at| now_ms >= at) && self.machine().should_run.get() {
+        let is_due =
+            self.up_at_ms.is_some_and(|at| now_ms >= at) && self.machine().should_run.get();
+        if is_due && self.is_scaled_down() {
+            self.machine().should_run.set(false);
+        } else if is_due {
             self.drop_sockets(sim, others);
             self.prepare_start()?;
             let has = |name| self.host.current_image(format!("{DIR}/{name}")).is_some();
@@ -230,6 +234,11 @@ impl Node {
             self.machine().down_until_ms.set(now_ms);
         }
         Ok(failure)
+    }
+
+    fn is_scaled_down(&self) -> bool {
+        let machine = self.machine();
+        self.ctx.fleet.spec.has_names() && !machine.may_rejoin.get() && machine.knows_of_removal()
     }
 
     fn handle_exit(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {

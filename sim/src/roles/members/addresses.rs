@@ -3,7 +3,7 @@
 use sierradb_io::Prng;
 
 use super::operator::{Operator, RETRY_MS};
-use super::{Step, joins, random_index};
+use super::{Step, joins, names, random_index};
 use crate::lane::everything::fleet::{Fleet, MemberStatus, StartMode, StopMode};
 use crate::roles::{Script, TimedStep, pick};
 use crate::spec::RunSpec;
@@ -85,6 +85,9 @@ pub(super) async fn start_empty_first(operator: &mut Operator<'_>) -> CheckResul
     let spare = fleet.with_status(MemberStatus::Spare).pop();
     let Some(spare) = spare.filter(|_| operator.is_cluster()) else { return Ok(()) };
     operator.begin_changes().await?;
+    if fleet.spec.has_names() {
+        return names::start_restored(operator, spare).await;
+    }
     let (machine, until_ms) = (fleet.machine(spare), now_ms() + EMPTY_RUN_MS);
     fleet.addresses.renew(&machine.name);
     update_seeds(fleet, spare);

@@ -3,6 +3,8 @@
 use futures_util::future::join_all;
 use sierradb_protocol::{ErrorCode, Value};
 
+use super::directory_copies::snapshot_disk;
+use super::names::OldVolume;
 use super::operator::{CommandOutcome, Operator, RETRY_MS};
 use super::{NodeCommand, TargetState, replies};
 use crate::disks::DurableView;
@@ -77,6 +79,10 @@ pub(super) async fn send(
     let leaving = || orders.iter().filter(|it| it.1 == TargetState::Remove).map(|it| it.0);
     if operator.env.members().iter().all(|member| leaving().any(|it| it == *member)) {
         return Ok(()); // no node would be left to ask
+    }
+    if let Some(machine) = leaving().find(|_| fleet.spec.has_names()) {
+        let files = snapshot_disk(&fleet.machine(machine).host);
+        operator.old_volume = Some(OldVolume { machine, files });
     }
     leaving().for_each(|machine| fleet.machine(machine).status.set(MemberStatus::Changing));
     let outcomes =

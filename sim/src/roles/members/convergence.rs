@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::operator::{Operator, RequestedState};
-use super::{TargetState, commands, joins, replies, zones};
+use super::{TargetState, commands, joins, names, replies, zones};
 use crate::disks::{DIR, DurableView};
 use crate::lane::everything::fleet::MemberStatus;
 use crate::oracle::members::machine_of;
@@ -95,7 +95,7 @@ async fn compare_cluster(operator: &Operator<'_>) -> CheckResult {
         |machine: &usize| operator.requested.get(machine).map_or(TargetState::Keep, |it| it.target);
     let mut states = NodeStates::new();
     for (machine, number) in &operator.numbers {
-        let exits = fleet.machine(*machine).exits.borrow();
+        let exits = fleet.machine(*machine).exits.borrow().clone();
         let is_dead = operator.dead == Some(*machine);
         match verb(machine) {
             TargetState::Keep if is_dead => drop(states.insert(*number, "gone")),
@@ -107,7 +107,12 @@ async fn compare_cluster(operator: &Operator<'_>) -> CheckResult {
                 let is_told = is_dead
                     || operator.has_killed
                     || !operator.env.spec().nemesis.is_empty()
-                    || exits.contains(&Ok(()));
+                    || match fleet.spec.has_names() {
+                        true => {
+                            exits.is_empty() && operator.request(*machine, "PING").await.is_none()
+                        }
+                        false => exits.contains(&Ok(())),
+                    };
                 require(is_told, "members", "removed-node-runs", || {
                     format!("node {number}: {exits:?}")
                 })?;
@@ -120,6 +125,10 @@ async fn compare_cluster(operator: &Operator<'_>) -> CheckResult {
     let holders = compare_disks(operator, &states)?;
     for machine in fleet.with_status(MemberStatus::Member) {
         compare_view(operator, machine, &states, &holders).await?;
+        let is_ready = !fleet.spec.has_names() || names::is_caught_up(operator, machine).await;
+        require(is_ready, "members", "never-ready", || {
+            format!("n{} fails /caught-up", machine + 1)
+        })?;
     }
     Ok(())
 }

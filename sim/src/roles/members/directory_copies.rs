@@ -25,14 +25,14 @@ const DIVERGENCE_TIMEOUT_MS: u64 = 5_000;
 /// The id of the first event that only the diverged replica has.
 const FORKED_ID: u128 = 0xf0f0_0000_0000_4000_8000_0000_0000_0000;
 
-type DiskFiles = Vec<(PathBuf, Vec<u8>)>;
+pub(super) type DiskFiles = Vec<(PathBuf, Vec<u8>)>;
 
-fn snapshot_disk(host: &SimHost) -> DiskFiles {
+pub(super) fn snapshot_disk(host: &SimHost) -> DiskFiles {
     let read = |(path, _): (PathBuf, u64)| Some((path.clone(), host.current_image(path)?));
     host.files().into_iter().filter_map(read).collect()
 }
 
-fn install_files(machine: &Machine, files: &DiskFiles) {
+pub(super) fn install_files(machine: &Machine, files: &DiskFiles) {
     machine.wipe();
     files.iter().for_each(|(path, bytes)| machine.host.put_file(path, bytes));
 }

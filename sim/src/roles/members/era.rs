@@ -7,8 +7,8 @@ use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 use uuid::Uuid;
 
-use super::joins;
 use super::operator::Operator;
+use super::{joins, names};
 use crate::lane::everything::fleet::MemberStatus;
 use crate::roles::reply::field;
 use crate::roles::{ActorEnv, Link, split_args};
@@ -60,6 +60,7 @@ pub(in crate::roles) async fn rebuild_cluster(
     let spares: Vec<usize> =
         env.fleet().with_status(MemberStatus::Spare).into_iter().take(joiners).collect();
     joins::join_spares(&mut operator, 0, &spares).await?;
+    names::check_restored_is_replicated(&operator).await?;
     operator.await_convergence().await?;
     let kept = env.ctx.eras.borrow().get(era - 1).cloned().unwrap_or_default();
     for machine in env.members() {

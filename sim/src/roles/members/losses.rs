@@ -2,7 +2,7 @@
 
 use super::addresses::{EMPTY_RUN_MS, update_seeds};
 use super::operator::Operator;
-use super::{TargetState, commands};
+use super::{TargetState, commands, names};
 use crate::config::FaultClass;
 use crate::disks::DIR;
 use crate::lane::everything::fleet::{MemberStatus, StartMode, StopMode};
@@ -67,11 +67,15 @@ pub(super) async fn destroy_disk(
     // Let the cluster settle before wiping its first node. If that node meets no member in time, it creates a new
     // database, as `members.md` warns.
     let launch = fleet.machine(fleet.member(node.into())).launch.get();
-    if matches!(launch, StartMode::First(_)) {
+    let is_only_founder = match fleet.spec.has_names() {
+        true => *fleet.founders.borrow() == [fleet.member(node.into())],
+        false => matches!(launch, StartMode::First(_)),
+    };
+    if is_only_founder {
         operator.await_convergence().await?;
     }
     let Some((victim, number)) = stop_victim(operator, node).await? else { return Ok(()) };
-    let machine = fleet.machine(victim);
+    let (machine, voters) = (fleet.machine(victim), names::voters(operator)?);
     if let Some(spare) = fleet.with_status(MemberStatus::Spare).pop().filter(|_| old_disk_returns) {
         let other = fleet.machine(spare);
         other.host.swap_disks(&machine.host);
@@ -95,8 +99,16 @@ pub(super) async fn destroy_disk(
     machine.start();
     let unconfirmed =
         || format!("{} serves from an empty disk that nobody has confirmed", machine.name);
-    sleep_ms(if via.is_multiple_of(2) { EMPTY_RUN_MS } else { 500 }).await;
-    let (began_ms, mut may_be_replaced) = (now_ms(), false);
+    let began_ms = now_ms();
+    while fleet.replaces_itself() && !machine.is_serving() {
+        operator
+            .wait_before_retry(began_ms, format_args!("node {number} to replace itself"))
+            .await?;
+    }
+    if !fleet.replaces_itself() {
+        sleep_ms(if via.is_multiple_of(2) { EMPTY_RUN_MS } else { 500 }).await;
+    }
+    let (began_ms, mut may_be_replaced) = (now_ms(), fleet.replaces_itself());
     for via in (0..=u8::MAX).cycle().skip(via.into()) {
         if machine.is_serving() {
             require(may_be_replaced, "members", "empty-disk-serves", unconfirmed)?;
@@ -114,6 +126,7 @@ pub(super) async fn destroy_disk(
         format!("node {number} is now {new}")
     })?;
     machine.status.set(MemberStatus::Member);
+    names::check_votes_return(operator, (victim, number), &voters).await?;
     operator.env.ctx.count("replaced");
     Ok(())
 }

@@ -6,7 +6,7 @@ use sierradb_protocol::ErrorCode::{ClusterDown, InvalidArg, TryAgain};
 use sierradb_protocol::Value;
 use tokio::sync::MutexGuard;
 
-use super::{TargetState, convergence, directory_copies};
+use super::{TargetState, convergence, directory_copies, names};
 use crate::disks::DIR;
 use crate::lane::everything::fleet::MemberStatus;
 use crate::oracle::quorum::DurableFiles;
@@ -63,6 +63,8 @@ pub(super) struct Operator<'a> {
     pub(super) has_killed: bool,
     /// Spare machines that hold the old disk of a replaced node.
     pub(super) old_disks: BTreeSet<usize>,
+    /// The disk of the last node with a name that was to be removed.
+    pub(super) old_volume: Option<names::OldVolume>,
 }
 
 impl<'a> Operator<'a> {
@@ -78,6 +80,7 @@ impl<'a> Operator<'a> {
             may_pause: false,
             has_killed: false,
             old_disks: BTreeSet::new(),
+            old_volume: None,
         }
     }
 
@@ -115,13 +118,21 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Lets the cluster settle, and checks that it refuses the old disk of a replaced node.
+    /// Lets the cluster settle, and checks that it refuses the old disk of a replaced node, but takes that of a removed
+    /// node with a name.
     pub(super) async fn finish(&mut self) -> CheckResult {
         self.await_convergence().await?;
         if let Some(spare) = self.old_disks.pop_first() {
             let _turn = self.lock_servers().await?;
             directory_copies::run_outdated_copy(self, spare).await?;
             self.await_convergence().await?;
+        }
+        if self.old_volume.is_some() {
+            let _turn = self.lock_servers().await?;
+            if let Some(volume) = self.old_volume.take().filter(|_| self.dead.is_none()) {
+                names::scale_up(self, volume).await?;
+                self.await_convergence().await?;
+            }
         }
         Ok(())
     }

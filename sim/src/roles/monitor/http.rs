@@ -8,11 +8,11 @@ use super::compare::ensure_eq;
 use super::stats::Stats;
 use crate::violation::CheckResult;
 
-pub(super) const HTTP_PORT: u16 = 9190;
+pub(in crate::roles) const HTTP_PORT: u16 = 9190;
 
 /// An HTTP message: either a server's response, or a request received by the trace collector.
 #[derive(Debug, Clone)]
-pub(super) struct Message {
+pub(in crate::roles) struct Message {
     pub(super) first_line: String,
     /// The headers, by their names in lower case.
     headers: BTreeMap<String, String>,
@@ -33,7 +33,7 @@ impl Message {
         (is_head || message.header("content-length") == body.len().to_string()).then_some(message)
     }
 
-    pub(super) fn status(&self) -> &str {
+    pub(in crate::roles) fn status(&self) -> &str {
         self.first_line.split(' ').nth(1).unwrap_or_default()
     }
 

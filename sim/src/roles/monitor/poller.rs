@@ -44,7 +44,11 @@ pub(super) async fn request(link: &mut Link, line: &str) -> CheckResult<Option<J
     }
 }
 
-pub(super) async fn http_get(env: &ActorEnv, machine: usize, path: &str) -> Option<Message> {
+pub(in crate::roles) async fn http_get(
+    env: &ActorEnv,
+    machine: usize,
+    path: &str,
+) -> Option<Message> {
     let exchange = async {
         let stream =
             TurmoilNet::new(0, 0).dial(&env.fleet().machine(machine).name, HTTP_PORT).await;
