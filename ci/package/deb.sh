@@ -2,12 +2,14 @@
 # Builds a Debian package of the server and its systemd units: ci/package/deb.sh [binary]
 # Without an argument, the script builds the binary first.
 set -euo pipefail
+umask 022
+if [ $# -gt 0 ]; then binary=$(realpath --canonicalize-existing "$1"); fi
 cd "$(dirname "$0")/../.."
 
 work=${CARGO_TARGET_DIR:-target}/deb
 rm -rf "$work/root"
 mkdir -p "$work/root"/{DEBIAN,usr/bin,usr/lib/systemd/system,etc/sierradb,usr/share/doc/sierradb,usr/share/bash-completion/completions}
-if [ $# -gt 0 ]; then binary=$1; else ci/docker/build.sh "$work"; binary=$work/sierradb; fi
+if [ $# = 0 ]; then ci/docker/build.sh "$work"; binary=$work/sierradb; fi
 
 root=$work/root
 install -m 755 "$binary" "$root/usr/bin/sierradb"
@@ -20,13 +22,14 @@ install -m 644 LICENSE "$root/usr/share/doc/sierradb/copyright"
 printf '/etc/sierradb/%s\n' sierra.toml backup.env > "$root/DEBIAN/conffiles"
 
 version=$("$binary" --version | cut -d ' ' -f 2)
+glibc=$(ci/package/glibc.sh "$binary")
 architecture=$(dpkg --print-architecture)
 cat > "$root/DEBIAN/control" <<CONTROL
 Package: sierradb
 Version: $version
 Architecture: $architecture
 Maintainer: The SierraDB authors <root@localhost>
-Depends: libc6 (>= 2.36), adduser, init-system-helpers, procps
+Depends: libc6 (>= $glibc), adduser, init-system-helpers, procps
 Recommends: ca-certificates
 Section: database
 Priority: optional
