@@ -7,8 +7,9 @@ COPY . .
 RUN ci/docker/build.sh /out
 
 FROM debian:bookworm-slim
+# A user that the image does not know, as with `docker run --user 1000`, is in group 0. That group may write the data.
 RUN useradd --system --uid 10001 --home-dir /app sierradb \
-    && install --directory --owner sierradb /app/data
+    && install --directory --owner sierradb --group 0 --mode 775 /app/data
 COPY --from=build /out/sierradb /usr/local/bin/sierradb
 # Backups to S3 need the public CAs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
