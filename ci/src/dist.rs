@@ -50,10 +50,12 @@ fn build(root: &Path, dir: &Path, mode: &str, path: &str) -> Result<PathBuf, Fai
     Ok(dir.join(host).join("dist/sierradb"))
 }
 
-fn target_dir(root: &Path) -> PathBuf {
+/// Returns the folder that Cargo builds in.
+pub(crate) fn target_dir(root: &Path) -> PathBuf {
     root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-fn remove(dir: &Path) -> Result<(), Failure> {
+/// Removes a folder with its contents, if it exists.
+pub(crate) fn remove(dir: &Path) -> Result<(), Failure> {
     if dir.exists() { std::fs::remove_dir_all(dir).map_err(Failure::file(dir)) } else { Ok(()) }
 }

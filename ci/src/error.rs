@@ -100,6 +100,9 @@ pub(crate) enum Failure {
         "failed to find llvm-cov and llvm-profdata of LLVM {major}; install them with `rustup component add llvm-tools`"
     )]
     LlvmTools { major: u32 },
+    /// An input of `cargo ci release` cannot be released.
+    #[error("failed to make the release: {what}")]
+    Release { what: String },
     /// Some benchmark results missed their performance targets.
     #[error("{low} benchmark results missed their limit")]
     Floors { low: usize },

@@ -24,6 +24,7 @@ mod lint;
 mod llvm;
 mod mutate;
 mod nightly;
+mod release;
 mod shell;
 mod sim;
 mod tidy;
@@ -71,6 +72,8 @@ enum Stage {
     Bench(Box<bench::Options>),
     /// Builds the server for packages, with profile-guided optimization
     Dist,
+    /// Writes the files of a release into target/release-files: server and client packages, the chart, checksums
+    Release(release::Options),
     /// Licences, sources and known faults of all dependencies
     Deny,
     /// That the release server holds no simulated disk and no mutants
@@ -107,6 +110,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Bench(_) if cfg!(debug_assertions) => run_optimised(&root),
         Stage::Bench(options) => bench::run(&root, &options),
         Stage::Dist => dist::run(&root),
+        Stage::Release(options) => release::run(&root, &options),
         Stage::Deny => deny::run(&root),
         Stage::Binary => binary::run(&root),
     }

@@ -11,8 +11,9 @@ mod run;
 mod text;
 mod tokens;
 mod tree;
+mod versions;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use run::run;
+pub(crate) use run::{check_versions, run};

@@ -53,6 +53,7 @@ fn broken_files() -> Vec<(&'static str, &'static str, String)> {
             "const CODE: &str = \"UNLISTED\";\n".into(),
         ),
         ("broken-link", "sierradb/docs/reference/wire.md", "See [there](../nowhere.md).\n".into()),
+        ("version", "sierradb/python/pyproject.toml", "version = \"0.0.1\"\n".into()),
     ]
 }
 
@@ -148,5 +149,20 @@ fn the_simulator_may_depend_on_the_product_but_not_the_reverse() {
     {
         let found = all(&tree(&[(ARCHITECTURE, LISTED)]), &workspace(&[arrow]));
         assert_eq!(found.len(), 1, "{arrow:?}: {found:?}");
+    }
+}
+
+#[test]
+fn both_versions_of_the_chart_must_be_that_of_the_workspace() {
+    let ours = env!("CARGO_PKG_VERSION");
+    for (text, lines) in [
+        (format!("apiVersion: v2\nversion: {ours}\nappVersion: \"{ours}\"\n"), vec![]),
+        (format!("version: {ours}-rc1\nappVersion: \"{ours}\"\n"), vec![1]),
+        (format!("version: {ours}\nappVersion: \"0.0.1\"\n"), vec![2]),
+        (format!("version: {ours}\n"), vec![0]),
+    ] {
+        let mut found = Vec::new();
+        super::versions::check(&tree(&[("ci/chart/Chart.yaml", &text)]), &mut found);
+        assert_eq!(found.iter().map(|it| it.line).collect::<Vec<_>>(), lines, "{text}");
     }
 }
