@@ -14,6 +14,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup default 1.95 && rustup component add llvm-tools clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v2
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
       - uses: actions/cache/restore@v4
@@ -27,7 +28,8 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes postgresql redis-tools libhiredis-dev golang-go golang-github-gomodule-redigo-dev prometheus-redis-exporter
       - run: pip install redis
       - run: cargo ci clients
-      - run: ci/package/deb.sh && sudo dpkg --install target/deb/*.deb && sierradb --version
+      - run: cargo ci release && ci/release/check.sh target/release-files
+      - run: sudo dpkg --install target/release-files/*.deb && sierradb --version
       - run: systemd-analyze verify sierradb.service sierradb-backup.service && ! systemctl is-enabled sierradb-backup && ! systemctl is-active sierradb-backup
       # The check of real servers mounts disk images, which needs root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo ci nightly --hours 4
