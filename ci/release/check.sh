@@ -7,7 +7,7 @@ files=$(realpath --canonicalize-existing "${1:?usage: check.sh <folder>}")
 here=$(realpath "$(dirname "$0")")
 work=$(mktemp --directory)
 server=
-trap '[ -z "$server" ] || kill "$server"; rm -rf "$work"' EXIT
+trap '[ -z "$server" ] || kill "$server" 2>/dev/null || true; rm -rf "$work"' EXIT  # the server may have ended
 
 fail() {
     echo "$1" >&2
@@ -30,7 +30,7 @@ serve_and_store() {
     HOME=$PWD SIERRA_MEMORY__LIMIT_BYTES=$((256 << 20)) "$1" --dir data --client-address 127.0.0.1:0 >>log 2>&1 &
     server=$!
     until port=$(grep --only-matching --perl-regexp 'ready to receive connections on 127.0.0.1:\K\d+' log); do
-        if ! kill -0 "$server" || [ "$SECONDS" -gt 60 ]; then fail "failed to start $1: $(cat log)"; fi
+        if ! kill -0 "$server" 2>/dev/null || [ "$SECONDS" -gt 60 ]; then fail "failed to start $1: $(cat log)"; fi
         sleep 0.1
     done
     "$here/store-event.sh" "$port"
