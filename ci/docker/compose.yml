@@ -13,17 +13,17 @@ x-node: &node
 services:
   node0:
     <<: *node
-    environment: { <<: *settings, SIERRA_NODE__INDEX: 0 }
+    environment: { <<: *settings, SIERRA_NODE__NAME: node0, SIERRA_NODE__INDEX: 0 }
     ports: ["127.0.0.1:9090:9090"]
     volumes: ["data0:/app/data"]
   node1:
     <<: *node
-    environment: { <<: *settings, SIERRA_NODE__INDEX: 1 }
+    environment: { <<: *settings, SIERRA_NODE__NAME: node1, SIERRA_NODE__INDEX: 1 }
     ports: ["127.0.0.1:9091:9090"]
     volumes: ["data1:/app/data"]
   node2:
     <<: *node
-    environment: { <<: *settings, SIERRA_NODE__INDEX: 2 }
+    environment: { <<: *settings, SIERRA_NODE__NAME: node2, SIERRA_NODE__INDEX: 2 }
     ports: ["127.0.0.1:9092:9090"]
     volumes: ["data2:/app/data"]
 

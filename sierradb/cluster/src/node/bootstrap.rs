@@ -247,9 +247,13 @@ impl JoiningNode<'_> {
         let (node, dir) = (node_index(self.link.local()), self.options.dir.display());
         let missing = self.peers.iter().filter(|peer| !heard.founders.contains_key(peer));
         let missing: Vec<u32> = missing.copied().map(node_index).collect();
+        let (rename, separate) = match self.options.name {
+            Some(_) => ("with another --node-name", "remove the seed"),
+            None => ("without --node-index", "remove the seed or set cluster.name"),
+        };
         if heard.taken_at.is_some_and(|at| now.since(at) < WAIT_LOG_INTERVAL) {
             tracing::warn!(
-                "NODE_ID_TAKEN: two processes claim to be node {node}. The other one is running with its data, so this one waits and serves no clients. Stop this one, or restart it without --node-index to add it as a new node"
+                "NODE_ID_TAKEN: two processes claim to be node {node}. The other one is running with its data, so this one waits and serves no clients. Stop this one, or restart it {rename} to add it as a new node"
             );
         } else if let Some(member) = &heard.member {
             tracing::warn!(
@@ -261,7 +265,7 @@ impl JoiningNode<'_> {
             );
         } else if let Some(seed) = self.foreign_seed() {
             tracing::warn!(
-                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, remove the seed or set cluster.name. If that node is gone for good, restart this one"
+                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, {separate}. If that node is gone for good, restart this one"
             );
         } else if !heard.replacements.is_empty() {
             tracing::warn!(

@@ -70,9 +70,19 @@ impl Node {
         let known = parts.replicas.members(bucket);
         if !target.contains(&parts.cx.id) && !known.voters.iter().any(is_listed) {
             // Until a holder has reported, the voters are only a guess from the placement.
-            return if known.index > 0 { Ok(()) } else { Err(NotCaughtUp::Behind(bucket)) };
+            let is_reported =
+                known.index > 0 || parts.peers.reports().leaders().contains_key(&bucket);
+            return if is_reported { Ok(()) } else { Err(NotCaughtUp::Behind(bucket)) };
         }
         let handle = parts.replicas.handle(bucket).ok_or(NotCaughtUp::NotVoting(bucket))?;
+        // With an even number of nodes below the replication factor, one of them is not meant to vote.
+        let is_spare = target.len() > wanted && known.voters.len() >= wanted;
+        if is_spare && known.learners.contains(&handle.id) && !known.voters.iter().any(is_listed) {
+            return Ok(());
+        }
+        if known.learners.contains(&handle.id) {
+            return Err(NotCaughtUp::NotVoting(bucket));
+        }
         let caught_up = parts.reads.await_read_index(PartitionId::new(bucket), true);
         if !matches!(parts.cx.io.timeout(CALL_TIMEOUT, caught_up).await, Some(Ok(()))) {
             return Err(NotCaughtUp::Behind(bucket));
@@ -80,8 +90,7 @@ impl Node {
         // The membership is current only now. After a replacement, it can still list the lost replica of this node.
         let voters = handle.members().voters;
         let is_lost = |id: &u64| is_listed(id) && *id != handle.id;
-        let may_stay_learner = target.len() > wanted;
-        if voters.iter().any(is_lost) || !(voters.contains(&handle.id) || may_stay_learner) {
+        if voters.iter().any(is_lost) || !voters.contains(&handle.id) {
             return Err(NotCaughtUp::NotVoting(bucket));
         }
         if voters.len() < wanted { Err(NotCaughtUp::FewVoters(bucket)) } else { Ok(()) }

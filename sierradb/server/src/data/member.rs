@@ -117,7 +117,8 @@ async fn start_on_port(
     let known = Node::stored_membership(io, &config.dir).await?;
     let asks_seeds = cluster.name_at_seeds().is_some();
     let member = known.as_ref().filter(|it| it.is_member && !(it.is_removed && asks_seeds));
-    let found = match member {
+    let is_lone = |it: &StoredMembership| !it.has_peers && !it.has_changed && it.charter.is_some();
+    let found = match member.filter(|it| !(asks_seeds && is_lone(it))) {
         None => {
             let bootstrapper =
                 Bootstrapper::new(io, config, cluster, port, client_port, known.as_ref());
@@ -189,7 +190,18 @@ async fn start_on_port(
         copy_bytes_per_second: cluster.copy_bytes_per_second,
         ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
     };
-    let opened = Node::open(io.clone(), own, options).await?;
+    let opened = match Node::open(io.clone(), own, options).await.map_err(StartError::from) {
+        Err(StartError::Open(OpenError::OtherMembers { dir, voters, .. }))
+            if known.is_none() && voters == [1] =>
+        {
+            let text = format!(
+                "data directory {} was restored, or belongs to a single server. To begin a cluster with its events, give all nodes a --node-name and seeds, and empty the directories of the others. Or start it with --allow-join instead of --node-count and --node-index",
+                dir.display()
+            );
+            return Err(StartError::Config { text });
+        }
+        opened => opened?,
+    };
     let prepared = async {
         mark_if_new(io, &config.dir, opened.database()).await?;
         let is_new = is_new_database(io, &config.dir).await?;
@@ -211,9 +223,8 @@ async fn start_on_port(
             return Box::pin(named::request_replacement(io, config, cluster, &links, welcome))
                 .await;
         }
-        // A founder can restart with a restored directory, or a cluster can appear.
         if is_founding {
-            io.sleep(port.discovery_timeout() + named::FOUNDING_ATTEMPT).await;
+            Box::pin(named::end_of_founding(io, &links, port.discovery_timeout())).await;
             attempt.cancel();
         }
         std::future::pending().await
@@ -226,6 +237,7 @@ async fn start_on_port(
     drop(links);
     let node = match joined.map_err(StartError::from) {
         Err(StartError::Open(OpenError::Interrupted)) if is_founding && !stop.is_cancelled() => {
+            io.sleep(bootstrap::RETRY_PAUSE).await;
             return Ok(Started::NotYet);
         }
         joined => joined?,

@@ -100,7 +100,8 @@ impl RespClient {
         if server.cacert.is_some() {
             let no_tls = |cause: String| RespError::Tls { address: address.clone(), cause };
             let connector = tls_connector(io, server).await.map_err(|it| no_tls(it.to_string()))?;
-            stream = match io.timeout(CONNECT_TIMEOUT, connector.connect(host, stream)).await {
+            let name = server.tls_name.as_deref().unwrap_or(host);
+            stream = match io.timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await {
                 Some(Ok(stream)) => stream,
                 Some(Err(error)) if is_tls_error(&error) => return Err(no_tls(error.to_string())),
                 Some(Err(error)) => return Err(unreachable(error.to_string())),

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sysconfig
 import tempfile
 import time
 import weakref
@@ -35,7 +36,10 @@ class Server:
         key_rule: Literal["whole-name", "braces", "single"] = "whole-name",
         settings: Mapping[str, object] | None = None,
     ) -> None:
-        binary = shutil.which("sierradb")
+        # The wheel `sierradb-server` installs into the environment, which may not be activated.
+        binary = shutil.which("sierradb") or shutil.which(
+            "sierradb", path=sysconfig.get_path("scripts")
+        )
         if binary is None:
             raise Error("the program sierradb was not found: add its directory to the PATH")
         folder = Path(tempfile.mkdtemp(prefix="sierradb-"))

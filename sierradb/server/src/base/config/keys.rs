@@ -61,6 +61,8 @@ pub const SEGMENT_SIZE_BYTES: (u64, u64) = (131_072, 10_737_418_240);
 /// Smallest value of `memory.limit_bytes`.
 pub(super) const MEMORY_LIMIT_MIN_BYTES: u64 = 64 << 20;
 
+pub(crate) const DEFAULT_CLUSTER_NAME: &str = "sierradb";
+
 /// Every key this version knows, sorted by name.
 pub const KEYS: &[Key] = &[
     key("append.max_transaction_bytes", at_least(1024), None).help(
@@ -138,7 +140,7 @@ pub const KEYS: &[Key] = &[
     key("cluster.join_user", ValueKind::Text, Some("default")).help(
         "User that this node logs in as to join a cluster. It needs permission for `ECLUSTER`",
     ),
-    key("cluster.name", ValueKind::Text, Some("sierradb")).help(
+    key("cluster.name", ValueKind::Text, Some(DEFAULT_CLUSTER_NAME)).help(
         "Name of the cluster, 1 to 255 bytes. Nodes with a different name are refused. A joining \
          node without this setting adopts the name of the cluster",
     ),

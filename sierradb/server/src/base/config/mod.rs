@@ -24,7 +24,7 @@ pub use check::{ClusterConfig, Config, MachineInfo, MdnsScope, Transport, check}
 pub(crate) use check::{DEFAULT_USER, split_address};
 pub use environment::{collect_sources, detect_machine, timestamp_mode};
 pub(crate) use environment::{expand_tilde, parse_path};
-pub(crate) use keys::ValueKind;
+pub(crate) use keys::{DEFAULT_CLUSTER_NAME, ValueKind};
 pub use load::{ConfigError, ConfigFile, FileFormat, LoadedSettings, Sources, load};
 pub(crate) use secret_files::read_secret;
 pub use secret_files::read_secret_files;

@@ -9,6 +9,7 @@ use sierradb_protocol::command::{Acl, ECluster};
 use sierradb_protocol::{Command, ErrorCode, Value};
 use uuid::Uuid;
 
+use super::survey::SeedMember;
 use crate::base::config::{Config, split_address};
 use crate::data::resp_client::args::ServerArgs;
 use crate::data::resp_client::fields::{field, text};
@@ -77,6 +78,13 @@ impl<'a> ContactNode<'a> {
                 (Some(authorities.clone()), own.certificate, own.key);
         }
         Self { io, server }
+    }
+
+    /// Like [`Self::new`], for a member that was found at a seed.
+    pub(super) fn at_seed(io: &'a Io, config: &Config, member: &SeedMember) -> Self {
+        let mut node = Self::new(io, config, &member.client_address);
+        node.server.tls_name.clone_from(&member.seed_name);
+        node
     }
 
     pub(crate) fn address(&self) -> &str {

@@ -12,11 +12,11 @@ use std::time::Duration;
 use sierradb::Database;
 use sierradb_cluster::{JoinError, JoinInfo, Node, NodeName, random_id};
 use sierradb_io::{Io, NodeId, mutant, site};
-use sierradb_net::{Candidate, DirectoryState, Links};
+use sierradb_net::{Candidate, DirectoryState, ForeignDial, Links};
 
 use super::bootstrap::{Beginning, Bootstrapper, RETRY_PAUSE, WAIT_LOG_INTERVAL, admission_error};
 use super::join::{ContactNode, JoinFailure};
-use super::survey::{Decision, SeedMember, Survey, founders_id};
+use super::survey::{Decision, SeedMember, Survey, cluster_name_of, founders_id};
 use super::to_node_id;
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::messages::format_id_list;
@@ -26,11 +26,15 @@ use crate::base::start_error::StartError;
 const SURVEY_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long a founder tries to create the cluster, beyond its wait for old members, before it asks its seeds again.
-pub(super) const FOUNDING_ATTEMPT: Duration = Duration::from_secs(6);
+const FOUNDING_ATTEMPT: Duration = Duration::from_secs(6);
 
 impl Bootstrapper<'_> {
     pub(super) async fn ask_seeds(&self, name: &NodeName) -> Result<Beginning, StartError> {
-        let directory = self.directory_state().await?;
+        // A first node that no other has joined is like a restored directory.
+        let member = self.known.filter(|it| it.is_member && !it.is_removed);
+        let lone = member.and_then(|it| it.charter.as_ref()).map(|it| it.identity);
+        let directory =
+            if lone.is_some() { DirectoryState::HasEvents } else { self.directory_state().await? };
         let mut own = Candidate { founder: self.cluster.founder_index, directory };
         let links =
             self.port.non_member_links(Links::UNASSIGNED, founders_id(self.cluster), &[])?;
@@ -38,11 +42,19 @@ impl Bootstrapper<'_> {
         let (mut round, mut first_since, mut told) = (0, None, (String::new(), clock.now()));
         loop {
             links.announce(own);
-            let survey = Survey::take(&links, self.config, self.cluster).await;
+            let mut survey = Survey::take(&links, self.cluster).await;
+            if survey.members.is_empty() {
+                survey.check_caller(&links, self.cluster).await;
+            }
             if directory == DirectoryState::HasEvents && mutant!(self.io, restored_node_founds) {
                 return Ok(Beginning::First);
             }
             let decision = match survey.members.first() {
+                // The other founders may have met it already, and then wait for it as for any member.
+                None if lone.is_some() && own.directory == directory => Decision::BecomeFirst,
+                Some(it) if lone == Some(it.welcome.charter().identity) => {
+                    return Ok(Beginning::First);
+                }
                 None => survey.decide(own, self.cluster.count),
                 Some(newest) => {
                     // An outage of that cluster must not let this node create another one.
@@ -123,7 +135,7 @@ impl Bootstrapper<'_> {
                 other.welcome.address
             )));
         }
-        self.check_cluster_name(cluster.cluster_name())
+        self.check_cluster_name(Some(cluster_name_of(cluster)))
             .map_err(|it| admission_error(at, it.cause))?;
         Ok(match self.known.filter(|it| it.is_removed) {
             None if directory == DirectoryState::HasEvents => {
@@ -165,7 +177,7 @@ impl Bootstrapper<'_> {
         if let Some(beginning) = self.known_place(name, cluster) {
             return Ok(Ok(beginning));
         }
-        let host = ContactNode::new(self.io, self.config, &member.client_address);
+        let host = ContactNode::at_seed(self.io, self.config, member);
         match self.join_as_new(name, &host, &member.welcome, links).await? {
             Ok(beginning) => Ok(Ok(beginning)),
             Err(failure) if failure.is_transient => Ok(Err(format!(
@@ -217,6 +229,10 @@ impl Bootstrapper<'_> {
         links: &Links,
     ) -> Result<Result<Beginning, JoinFailure>, StartError> {
         let retry = |cause| Ok(Err(JoinFailure { cause, is_transient: true }));
+        if !cluster.unnamed_members().is_empty() {
+            // If this node was one of those, the others need this long to notice that it has stopped.
+            self.io.sleep(self.port.discovery_timeout()).await;
+        }
         let preview = match host.fetch_preview(self.incarnation).await {
             Ok(preview) => preview,
             Err(failure) => return Ok(Err(failure)),
@@ -245,6 +261,18 @@ impl Bootstrapper<'_> {
     }
 }
 
+/// Returns when a founder should stop waiting for the others and ask its seeds again: another founder can restart with a
+/// restored directory, or a cluster can appear.
+pub(super) async fn end_of_founding(io: &Io, links: &Links, discovery_timeout: Duration) {
+    let is_member = |call: &ForeignDial| matches!(call, ForeignDial::ForMember { .. });
+    let call = io.timeout(discovery_timeout + FOUNDING_ATTEMPT, links.wait_foreign_dial(is_member));
+    if let Some(ForeignDial::ForMember { from, .. }) = call.await {
+        tracing::warn!(
+            "WRONG_CLUSTER: not creating a cluster, because the node at {from} belongs to another one or has other fixed settings. To enter its cluster, add that address to cluster.seeds. Otherwise correct the settings, or give each cluster its own cluster.secret"
+        );
+    }
+}
+
 /// Keeps asking the cluster of `welcome` to accept this directory in the place of its node, as an operator would.
 pub(super) async fn request_replacement(
     io: &Io,
@@ -259,11 +287,11 @@ pub(super) async fn request_replacement(
     );
     loop {
         io.sleep(RETRY_PAUSE).await;
-        let mut members = Survey::take(links, config, cluster).await.members;
+        let mut members = Survey::take(links, cluster).await.members;
         members.retain(|it| it.welcome.charter().identity == welcome.charter().identity);
         round += 1;
         let Some(member) = members.get(round % members.len().max(1)) else { continue };
-        let host = ContactNode::new(io, config, &member.client_address);
+        let host = ContactNode::at_seed(io, config, member);
         match host.request_replacement(welcome.node()).await {
             Ok(()) => io.mark(site!("node.replaced_itself")),
             Err(failure) if failure.cause != told => {

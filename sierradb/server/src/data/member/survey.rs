@@ -13,7 +13,7 @@ use sierradb_io::cold_sort_by_key;
 use sierradb_net::{Candidate, DirectoryState, Links, ProbeError, Visited, host_and_port};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::base::config::{ClusterConfig, Config, split_address};
+use crate::base::config::{ClusterConfig, DEFAULT_CLUSTER_NAME};
 use crate::base::messages::format_id_list;
 
 /// The answers of one round of visits.
@@ -33,6 +33,8 @@ pub(super) struct SeedMember {
     pub(super) welcome: JoinInfo,
     /// Where to send it commands.
     pub(super) client_address: String,
+    /// The DNS name of its seed, for which its certificate is issued.
+    pub(super) seed_name: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,21 +64,24 @@ pub(super) fn founders_id(cluster: &ClusterConfig) -> u128 {
     xxh3_128(&[&cluster.count.to_le_bytes(), cluster.name.as_bytes()].concat())
 }
 
+/// Returns the name of the cluster of `welcome`. Its members send none if it is the default.
+pub(super) fn cluster_name_of(welcome: &JoinInfo) -> &str {
+    welcome.cluster_name().unwrap_or(DEFAULT_CLUSTER_NAME)
+}
+
 impl Survey {
-    /// Visits all seeds at once, and also a member that has connected to this node.
-    pub(super) async fn take(links: &Links, config: &Config, cluster: &ClusterConfig) -> Self {
-        let mut seed_of = BTreeMap::from_iter(links.last_caller().map(|it| (it.clone(), it)));
+    /// Visits all seeds at once.
+    pub(super) async fn take(links: &Links, cluster: &ClusterConfig) -> Self {
+        let mut seed_of = BTreeMap::new();
         let resolved = join_all(cluster.seeds.iter().map(|seed| links.resolve_seed(seed))).await;
         for (seed, addresses) in cluster.seeds.iter().zip(resolved) {
-            seed_of.extend(addresses.into_iter().map(|address| (address, seed.clone())));
+            seed_of.extend(addresses.into_iter().map(|address| (address, seed)));
         }
         let answers = join_all(seed_of.keys().map(|address| links.visit(address))).await;
         let mut survey = Self::default();
         for ((address, seed), answer) in seed_of.iter().zip(answers) {
-            // A certificate is issued for the name of a seed, and not for the addresses behind it.
-            let tls_host = host_and_port(seed)
-                .filter(|_| seed.starts_with("/dns") && config.join_authorities.is_some());
-            if let Err(problem) = survey.add(cluster, address, tls_host.map(|it| it.0), answer) {
+            let seed_name = host_and_port(seed).filter(|_| seed.starts_with("/dns"));
+            if let Err(problem) = survey.add(cluster, address, seed_name.map(|it| it.0), answer) {
                 survey.conflict = Some(format!("the node at {address} {problem}"));
             }
         }
@@ -84,12 +89,27 @@ impl Survey {
         survey
     }
 
+    /// Forbids creating a cluster if a member of one with the same name has connected to this node, and still answers.
+    /// Anybody can connect, so that member is never asked for a place or given a password.
+    pub(super) async fn check_caller(&mut self, links: &Links, cluster: &ClusterConfig) {
+        if let Some(address) = links.last_caller()
+            && let Ok(Visited::Node(node, message)) = links.visit(&address).await
+            && let Some(VisitedNode::Member { welcome, .. }) =
+                VisitedNode::decode(node, &address, &message)
+            && cluster_name_of(&welcome) == cluster.name
+        {
+            self.conflict = Some(format!(
+                "the node at {address} belongs to an existing cluster, and has connected to this one. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name"
+            ));
+        }
+    }
+
     /// Records one answer. Fails with a problem that forbids creating a cluster.
     fn add(
         &mut self,
         cluster: &ClusterConfig,
         address: &str,
-        tls_host: Option<String>,
+        seed_name: Option<String>,
         answer: Result<Visited, ProbeError>,
     ) -> Result<(), &'static str> {
         const OF_CLUSTER: &str = "has met an existing cluster. Start the members of that cluster. Only to discard all data and start over, stop all nodes and empty their data directories";
@@ -124,11 +144,11 @@ impl Survey {
             Ok(Visited::Node(node, message)) => {
                 match VisitedNode::decode(node, address, &message).ok_or(UNKNOWN)? {
                     VisitedNode::Member { welcome, client_address } => {
-                        let port = split_address(&client_address).map(|(_, port)| port);
-                        let by_name =
-                            tls_host.zip(port).map(|(host, port)| format!("{host}:{port}"));
-                        let client_address = by_name.unwrap_or(client_address);
-                        self.members.push(SeedMember { welcome: *welcome, client_address });
+                        self.members.push(SeedMember {
+                            welcome: *welcome,
+                            client_address,
+                            seed_name,
+                        });
                         return Ok(());
                     }
                     VisitedNode::OfCluster => return Err(OF_CLUSTER),

@@ -38,6 +38,9 @@ pub struct ServerArgs {
     /// Whether the server was found in the settings of this machine, and not named with `--server`.
     #[arg(skip)]
     pub is_from_settings: bool,
+    /// The name that the server's certificate must have, if that is not the host of its address.
+    #[arg(skip)]
+    pub tls_name: Option<String>,
     /// The server's HTTP address, from the local configuration.
     #[arg(skip)]
     pub http_address: Option<String>,

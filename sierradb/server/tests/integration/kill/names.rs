@@ -122,6 +122,9 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
         |unit: &Unit| run(dir, &format!("restore copy {}", unit.dir().display())).exits(0);
     let mut units = pods::<3>(3, &[]);
     restore(&units[1]);
+    let named = std::mem::replace(&mut units[1].flags, vec!["-n3".to_owned(), "-i1".to_owned()]);
+    units[1].start().fails_with("give all nodes a --node-name");
+    units[1].flags = named;
     units[1].start().logs("waiting for founders 0 and 2");
     units[0].start().logs("waiting for founder 2");
     assert!(!units[1].log().contains(READY));
@@ -133,6 +136,28 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
     restore(units[1].lose_disk());
     units[1].start().logs("but a cluster is running at");
     assert!(!units[1].log().contains(READY));
+
+    // It makes no difference that the directory has once been the first node of a cluster.
+    let mut first = Unit::new(&["--allow-join"], &[]);
+    restore(&first);
+    first.start().logs(READY);
+    std::fs::rename(first.kill().dir(), units[1].lose_disk().dir()).unwrap();
+    units[1].start().logs("but a cluster is running at");
+}
+
+#[test]
+fn a_member_that_is_not_a_seed_keeps_empty_founders_from_creating_a_cluster() {
+    let mut old = Unit::new(&["--allow-join"], &[]);
+    let mut units = pods::<2>(2, &[]);
+    old.flags.extend(["--seed".to_owned(), units[0].multiaddr()]);
+    old.start().logs(READY);
+    for unit in &mut units {
+        unit.start();
+    }
+    units[0].logs(&format!("the node at {} belongs to an", old.multiaddr()));
+    assert!(units.iter().all(|unit| !unit.log().contains(READY)));
+    old.kill();
+    units.iter().for_each(|unit| until(|| is_caught_up(unit)));
 }
 
 #[test]
