@@ -1,0 +1,71 @@
+{{/* The labels that select the pods of one component. Takes (list $ component). */}}
+{{- define "sierradb.selector" -}}
+app.kubernetes.io/name: sierradb
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* The metadata of an object. Takes (list $ component suffix), where the suffix follows the release's name. */}}
+{{- define "sierradb.metadata" -}}
+{{- $root := first . -}}
+name: {{ print $root.Release.Name (last .) | quote }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "sierradb.selector" (initial .) | nindent 2 }}
+  app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ $root.Release.Service | quote }}
+{{- end }}
+
+{{/* The DNS name of the ready pods. */}}
+{{- define "sierradb.clientHost" -}}
+{{ .Release.Name }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The DNS name of all pods. */}}
+{{- define "sierradb.nodesHost" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "sierradb.secretName" -}}
+{{ .Values.existingSecret | default .Release.Name }}
+{{- end }}
+
+{{/* Quotes an argument or a variable of a container, in which Kubernetes would expand $(NAME). */}}
+{{- define "sierradb.literal" -}}
+{{ . | replace "$" "$$" | quote }}
+{{- end }}
+
+{{/* The fields that all pods share. With those of sierradb.container, they pass Pod Security "restricted". */}}
+{{- define "sierradb.pod" -}}
+automountServiceAccountToken: false
+# The variables of a service named sierra would look like settings.
+enableServiceLinks: false
+{{- with .Values.image.pullSecret }}
+imagePullSecrets:
+  - name: {{ quote . }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{/* The fields that all containers share. */}}
+{{- define "sierradb.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* The volume with the CA certificate, for tools that must not see the server's key. */}}
+{{- define "sierradb.caVolume" -}}
+- name: tls
+  secret:
+    secretName: {{ quote .Values.tls.secret }}
+    items: [{ key: ca.crt, path: ca.crt }]
+{{- end }}

@@ -1,0 +1,13 @@
+{{- if not .Values.existingSecret }}
+{{- $kept := (lookup "v1" "Secret" .Release.Namespace .Release.Name).data | default dict }}
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "sierradb.metadata" (list . "server" "") | nindent 2 }}
+  annotations:
+    # The volumes outlive the release, so the password does too.
+    helm.sh/resource-policy: keep
+data:
+  password: {{ get $kept "password" | default (randAlphaNum 32 | b64enc) | quote }}
+  cluster-secret: {{ get $kept "cluster-secret" | default (randAlphaNum 48 | b64enc) | quote }}
+{{- end }}
