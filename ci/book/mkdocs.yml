@@ -62,6 +62,7 @@ nav:
       - Back up to S3: operate/s3.md
       - Export and import events: operate/export.md
       - Run a cluster: operate/cluster.md
+      - Kubernetes: operate/kubernetes.md
       - Three zones: operate/zones.md
       - Change a cluster: operate/members.md
       - Upgrade: operate/upgrade.md
