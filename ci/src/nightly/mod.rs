@@ -1,5 +1,5 @@
 //! The nightly search for bugs: simulates new seeds, fuzzes, checks that the simulator catches deliberately injected
-//! bugs, runs real servers under faults, and writes one report.
+//! bugs, runs real servers under faults and on Kubernetes, and writes one report.
 
 mod page;
 mod plot;

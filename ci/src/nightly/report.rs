@@ -24,6 +24,7 @@ pub(crate) fn markdown(night: &NightlyResults) -> String {
     let caught = night.bugs.iter().filter(|bug| bug.seeds.is_some()).count();
     text.push_str(&format!("\nDeliberate bugs: {caught} of {} caught.\n", night.bugs.len()));
     text.push_str(&format!("\nReal servers: {}.\n", night.faults.as_deref().unwrap_or("failed")));
+    text.push_str(&format!("\nKubernetes: {}.\n", night.kubernetes.as_deref().unwrap_or("failed")));
     text.push_str("\n| Fuzz target | Inputs | Edges reached | Finding |\n|---|--:|--:|---|\n");
     for target in &night.targets {
         let edges = target.coverage.last().map_or(0, |(_, edges)| *edges);

@@ -14,6 +14,8 @@ pub(crate) struct NightlyResults {
     pub(crate) bugs: Vec<Bug>,
     /// The summary of `cargo ci faults`, if it passed.
     pub(crate) faults: Option<String>,
+    /// The summary of `cargo ci kubernetes`, if it passed.
+    pub(crate) kubernetes: Option<String>,
     pub(crate) targets: Vec<Target>,
     /// The failures from earlier nights, each with whether it still fails.
     pub(crate) earlier: Vec<(FailingSeed, bool)>,
@@ -154,8 +156,8 @@ impl Bug {
     }
 }
 
-/// Returns the summary in the output of `cargo ci faults`, or the reason for its failure.
-pub(crate) fn read_faults(output: &str) -> Result<&str, &str> {
+/// Returns the summary in the output of `cargo ci faults` or `cargo ci kubernetes`, or the reason for its failure.
+pub(crate) fn read_verdict(output: &str) -> Result<&str, &str> {
     let find = |prefix: &str| output.lines().find_map(|line| line.strip_prefix(prefix));
     find("FAILED: ").map_or_else(|| find("PASSED: ").ok_or("the check did not finish"), Err)
 }
@@ -204,9 +206,9 @@ mod tests {
 
     #[test]
     fn check_of_real_servers_passes_only_if_it_says_so() {
-        assert_eq!(read_faults("restart\nPASSED: 3 cuts\n--- ok"), Ok("3 cuts"));
-        assert_eq!(read_faults("FAILED: node 1 ended\nFAILED: see above"), Err("node 1 ended"));
-        assert!(read_faults("restart").is_err());
+        assert_eq!(read_verdict("restart\nPASSED: 3 cuts\n--- ok"), Ok("3 cuts"));
+        assert_eq!(read_verdict("FAILED: node 1 ended\nFAILED: see above"), Err("node 1 ended"));
+        assert!(read_verdict("restart").is_err());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Runs the steps of the nightly search, each within its time budget.
 
-use super::results::{Bug, FailingSeed, Lane, NightlyResults, Target, read_faults};
+use super::results::{Bug, FailingSeed, Lane, NightlyResults, Target, read_verdict};
 use super::{page, report};
 use crate::error::Failure;
 use crate::{faults, fuzz, shell, sim};
@@ -38,7 +38,8 @@ fn parse_hours(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(hours * 3_600.0))
 }
 
-/// Runs the long tests, real servers under faults, the simulator and the fuzzers, then writes the report. Fails if they found any problem.
+/// Runs the long tests, real servers under faults and on Kubernetes, the simulator and the fuzzers, then writes the
+/// report. Fails if they found any problem.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let start = Instant::now();
     let targets = fuzz::targets(root)?;
@@ -61,9 +62,13 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     night.failed_steps.extend(faults::check_crate(root).err().map(|it| it.to_string()));
     let cuts = (options.hours.as_secs() * CUTS_PER_HOUR / 3_600).clamp(1, MAX_CUTS);
     let command = ["ci", "faults", "--cuts", &cuts.to_string()].map(str::to_owned);
-    match read_faults(&search.step("faults", &[], &command)?) {
+    match read_verdict(&search.step("faults", &[], &command)?) {
         Ok(summary) => night.faults = Some(summary.to_owned()),
         Err(reason) => night.failed_steps.push(format!("real servers (`faults.log`): {reason}")),
+    }
+    match read_verdict(&search.step("kubernetes", &[], &["ci", "kubernetes"].map(str::to_owned))?) {
+        Ok(summary) => night.kubernetes = Some(summary.to_owned()),
+        Err(reason) => night.failed_steps.push(format!("Kubernetes (`kubernetes.log`): {reason}")),
     }
     let left = options.hours.saturating_sub(start.elapsed());
     let minutes = (left.as_secs() * SIMULATION_PERCENT / 100 / 60).max(1).to_string();
