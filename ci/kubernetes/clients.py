@@ -34,15 +34,15 @@ class Writer:
         self._connections: dict[str, Connection] = {}
         self._may_append = threading.Event()
         self._appending = threading.Lock()
-        self._last_ack: float | None = None
+        self._last_ack = time.monotonic()
         self.login: Login | None = None
         self.count = 0
         self.longest_pause_seconds = 0.0
         spawn(self._write)
 
     def resume(self) -> None:
-        """Pauses are measured from the next acknowledged event."""
-        self._last_ack = None
+        """The time for which the writer was suspended does not count as a pause."""
+        self._last_ack = time.monotonic()
         self._may_append.set()
 
     def suspend(self) -> None:
@@ -97,7 +97,7 @@ class Writer:
             reply["stream_version"] == version,
             f"{stream} has {version} acknowledged events, but the next one got {reply}",
         )
-        pause = now - (self._last_ack or now)
+        pause = now - self._last_ack
         if pause > 0.5:
             self._note(f"paused for {pause:.2f} s")
         self.longest_pause_seconds = max(self.longest_pause_seconds, pause)

@@ -181,6 +181,7 @@ class Scenario:
         surprises = [it for pod in self._kubelet.history for it in pod.surprises]
         require(not surprises, "; ".join(surprises))
         self.writer.resume()
+        self.writer.wait_for_every_stream()
 
     def _install(self, **values: object) -> None:
         self._release.apply(**values)
