@@ -9,8 +9,7 @@ image:
 # The number of nodes. Before you lower it, run `sierradb cluster remove` for each pod that will go.
 replicas: 3
 
-# The number of nodes that create the cluster. Further pods join it. This can never change.
-# Each event has three copies, or as many as there are founders if that is fewer.
+# The number of nodes that create the cluster, at least 3. Further pods join it. This can never change.
 founders: 3
 
 # The volume of each node. Kubernetes refuses to change these in an existing StatefulSet.

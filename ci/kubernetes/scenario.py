@@ -51,7 +51,7 @@ class Scenario:
         self._release.tool("bench", "--seconds=3", "--clients=4", "--pipeline=16")
 
     def update(self) -> None:
-        self._expect_refusal("founders", founders=1)
+        self._expect_refusal("founders cannot change", founders=5, replicas=5)
         before = self._kubelet.pods("server")
         self._release.apply(settings={"cache": {"capacity_bytes": 100_000_000}})
         self._release.wait_for_rollout()
