@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Restores the backup into the data directory of pod 0, if this is the first start of a new cluster.
 # The arguments are those of `sierradb restore`, without the directory.
 set -eu
