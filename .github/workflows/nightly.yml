@@ -51,6 +51,7 @@ jobs:
           path: |
             target/nightly
             target/faults/runs
+            target/kubernetes/runs/*/logs
             fuzz/artifacts
 
   coverage:

@@ -20,6 +20,7 @@ mod dist;
 mod error;
 mod faults;
 mod fuzz;
+mod kubernetes;
 mod lint;
 mod llvm;
 mod mutate;
@@ -60,6 +61,8 @@ enum Stage {
     Coverage(coverage::Options),
     /// Real servers under power cuts, pauses and partitions, checked for linearizability; needs root
     Faults(faults::Options),
+    /// The Helm chart in a real API server, with real servers as its pods; needs root
+    Kubernetes(kubernetes::Options),
     /// libFuzzer on the targets of `fuzz/`
     Fuzz(fuzz::Options),
     /// A night of searching: long tests, real faults, new seeds and fuzzing within a time, and one report
@@ -103,6 +106,7 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Mutate(options) => mutate::run(&root, &options),
         Stage::Coverage(options) => coverage::run(&root, &options),
         Stage::Faults(options) => faults::run(&root, &options),
+        Stage::Kubernetes(options) => kubernetes::run(&root, &options),
         Stage::Fuzz(options) => fuzz::run(&root, &options),
         Stage::Nightly(options) => nightly::run(&root, &options),
         Stage::Book => book::run(&root),
