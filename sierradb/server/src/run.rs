@@ -18,7 +18,7 @@ use std::sync::Arc;
 use serde_json::json;
 use sierradb::Database;
 use sierradb::backup::Fork;
-use sierradb_cluster::JoinError;
+use sierradb_cluster::{JoinError, Node};
 use sierradb_io::{Fut, Io, Listener, Shutdown, TaskName, site};
 use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
 use sierradb_net::{Acceptor, OutputBudget};
@@ -364,8 +364,7 @@ pub(crate) async fn run_with_ready_hook(
                 Err(JoinError::StaleCopy { dir, node: node.id().0 - 1 }.into())
             }
             () = node.wait_until_removed() => {
-                let cluster = server.shared.config.cluster.as_ref();
-                if node.is_removed() && cluster.is_some_and(|it| it.name_at_seeds().is_some()) {
+                if will_rejoin(&server.shared.config, node) {
                     let (dir, index) = (server.shared.config.dir.clone(), node.id().0 - 1);
                     return match node.has_been_member() {
                         true => Ok(Exclusion::Idle),
@@ -388,6 +387,11 @@ pub(crate) async fn run_with_ready_hook(
     tracing::warn!(target: "sierradb", "this node was removed from its cluster and serves no clients. Stop it. If it is started again, it joins as a new node");
     stop.cancelled().await;
     Ok(())
+}
+
+/// Returns whether `node` was removed, and joins again at its next start.
+fn will_rejoin(config: &Config, node: &Node) -> bool {
+    node.is_removed() && config.cluster.as_ref().is_some_and(|it| it.name_at_seeds().is_some())
 }
 
 /// What the process of a removed node does.
@@ -419,8 +423,14 @@ async fn open_store(
         users::login_policy::check_access(io, config, &store, users).await
     };
     if let Err(error) = settled.await {
+        let will_rejoin = store.node().is_some_and(|node| will_rejoin(config, node));
         store.close().await;
-        return Err(error);
+        return Err(match error {
+            StartError::Join(JoinError::Removed { dir, node }) if will_rejoin => {
+                JoinError::RemovedWhileDown { dir, node }.into()
+            }
+            error => error,
+        });
     }
     Ok((store, peer_id))
 }
