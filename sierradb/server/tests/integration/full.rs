@@ -143,7 +143,8 @@ fn really_full(disk: &SmallDisk, leave: u64) {
     disk.fill(leave);
     let mut stored = 20 + append_until_full(&mut connection);
     let (_, needed) = free_and_needed(&connection.append().unwrap_err());
-    let allowed = [SEGMENT_SIZE_BYTES, leave / 2 + SEGMENT_SIZE_BYTES];
+    // The server needs a segment beyond its reserve. Once it notices a sealed segment, it raises the reserve to that size.
+    let allowed = [0, leave / 2, SEGMENT_SIZE_BYTES].map(|reserve| reserve + SEGMENT_SIZE_BYTES);
     assert!(allowed.contains(&needed), "{needed} is no limit of this server: {allowed:?}");
     live.follow(stored - 1);
     check_full(&process, stored);
