@@ -11,6 +11,9 @@ use crate::membership::EnableError;
 use crate::message::JoinInfo;
 use crate::topology::{NodeState, TableChange, TableError};
 
+/// How often a lone node with events retries to record the key rule. Bucket 0 has no leader in its first moments.
+const KEY_RULE_RETRIES: u32 = 10;
+
 impl Node {
     /// Transfers the leadership of a bucket to node `to`. Returns `true` once that node leads.
     pub async fn transfer_leadership(&self, bucket_id: u16, to: NodeId) -> bool {
@@ -119,8 +122,10 @@ impl Node {
             return;
         }
         let mut next_warning = parts.cx.io.clock().now() + WAIT_LOG_INTERVAL;
+        let mut retries = 0;
         while let Err(error) = self.enable_feature(feature).await {
-            if !is_new {
+            retries += 1;
+            if !is_new && retries > KEY_RULE_RETRIES {
                 tracing::warn!(%error, "failed to record the key rule in the log, so backups may lack it; repair bucket 0, then restart");
                 return;
             }
