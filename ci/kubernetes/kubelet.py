@@ -87,7 +87,7 @@ class Kubelet:
             records = []
             for service in self._api.items(f"{CORE}/services"):
                 name, spec = f"{service['metadata']['name']}.{NAMESPACE}.svc", service["spec"]
-                for pod in self.pods():
+                for pod in self.pods() if "selector" in spec else []:
                     is_selected = spec["selector"].items() <= pod.spec["metadata"]["labels"].items()
                     is_published = pod.is_ready or spec.get("publishNotReadyAddresses")
                     if (

@@ -257,7 +257,7 @@ impl JoiningNode<'_> {
             );
         } else if let Some(member) = &heard.member {
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster expects node {node} to have data, so this server waits and serves no clients. If the disk is not mounted, stop the server and mount it. If the data is permanently lost, run `sierradb cluster replace {node} --server {member}`"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster expects node {node} to have data, so this server waits and serves no clients. If the disk is not mounted, stop the server and mount it. If the data is permanently lost, run `sierradb cluster replace {node} --server {member}`, which cluster.auto_replace does by itself"
             );
         } else if self.record.is_stand_in {
             tracing::warn!(

@@ -269,7 +269,7 @@ fn log_refusal(index: u32, reason: &str, greeting: &Greeting) {
             "refused node {index}, which is not a member of this cluster; if it was removed, stop its process"
         ),
         _ if greeting.joining_incarnation().is_some() => tracing::error!(
-            "{reason}: refused node {index}: its data directory was emptied or replaced. Check that its disk is mounted. If the data is permanently lost, run `sierradb cluster replace {index}`"
+            "{reason}: refused node {index}: its data directory was emptied or replaced. Check that its disk is mounted. If the data is permanently lost, run `sierradb cluster replace {index}`, unless that node has cluster.auto_replace"
         ),
         _ => tracing::error!(
             "{reason}: refused node {index}: its data directory was emptied or replaced. Start that node on its original directory, or see its log"

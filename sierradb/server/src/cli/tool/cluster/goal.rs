@@ -162,9 +162,12 @@ impl Goal {
             bucket.voters.iter().any(|it| it.node == id && it.is_caught_up == Some(false))
         };
         let behind: Vec<u64> = view.buckets.iter().filter(is_behind).map(|it| it.id).collect();
+        let name = node.name.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
         match state {
-            "draining" | "leaving" if has_replica => Some(format!("node {id} still has replicas")),
-            "leaving" => Some(format!("node {id} is not removed yet")),
+            "draining" | "leaving" if has_replica => {
+                Some(format!("node {id}{name} still has replicas"))
+            }
+            "leaving" => Some(format!("node {id}{name} is not removed yet")),
             _ if !node.is_up() => node.down_reason(&view.flags).filter(|_| is_needed),
             "joining" if node.running_zone().is_none() && view.uses_zones() => Some(format!(
                 "node {id} gets no replicas without a zone: restart it with node.zone"

@@ -264,7 +264,7 @@ impl Member {
             ),
             _ if let Some(name) = self.name.as_ref().filter(|_| self.state != "leaving") => {
                 format!(
-                    "node {id} ({name}) is down. If it was stopped for good, as by scaling down, run `sierradb cluster remove {name}{flags}`. While a bucket has no majority, start it again first"
+                    "node {id} ({name}) is down. If a bucket has no majority, start it again. Otherwise, if it was stopped for good, as by scaling down, run `sierradb cluster remove {name}{flags}`"
                 )
             }
             _ => format!("node {id} is down"),
