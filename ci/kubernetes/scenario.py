@@ -52,6 +52,8 @@ class Scenario:
 
     def update(self) -> None:
         self._expect_refusal("founders cannot change", founders=5, replicas=5)
+        self._expect_refusal("storage.size cannot change", storage={"size": "20Gi"})
+        self._expect_refusal("bucket.count cannot change", settings={"bucket": {"count": 8}})
         before = self._kubelet.pods("server")
         self._release.apply(settings={"cache": {"capacity_bytes": 100_000_000}})
         self._release.wait_for_rollout()

@@ -30,6 +30,19 @@ labels:
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}
 
+{{/* The values that cannot change, as a JSON object of texts. A value that is not set has an empty text. */}}
+{{- define "sierradb.fixedValues" -}}
+{{- $fixed := dict "founders" (toJson .Values.founders) "storage.size" .Values.storage.size "storage.className" .Values.storage.className }}
+{{- $settings := .Values.settings | default dict }}
+{{- range list "bucket.count" "partition.count" "partition.key_rule" "replication.factor" "segment.size_bytes" }}
+  {{- $section := get $settings (splitList "." . | first) }}
+  {{- $value := get $settings . }}
+  {{- if kindIs "map" $section }}{{ $value = get $section (splitList "." . | last) | default $value }}{{ end }}
+  {{- $_ := set $fixed (print "settings." .) ($value | default "" | toJson | trimAll "\"") }}
+{{- end }}
+{{- toJson $fixed }}
+{{- end }}
+
 {{/* Quotes an argument or a variable of a container, in which Kubernetes would expand $(NAME). */}}
 {{- define "sierradb.literal" -}}
 {{ . | replace "$" "$$" | quote }}

@@ -4,9 +4,15 @@
 {{- end }}
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-  {{- $founders := dig "metadata" "annotations" "sierradb/founders" "" . }}
-  {{- if and $founders (ne $founders (toJson $.Values.founders)) }}
-    {{- fail (printf "founders cannot change; set it back to %s, and use replicas to change the number of nodes" $founders) }}
+  {{- $before := dig "metadata" "annotations" "sierradb/fixed-values" "{}" . | fromJson }}
+  {{- /* Before a pod is ready, a restore may ask for other settings. Afterwards the servers would ignore them. */}}
+  {{- $isRunning := gt (dig "status" "readyReplicas" 0 . | int) 0 }}
+  {{- range $name, $text := include "sierradb.fixedValues" $ | fromJson }}
+    {{- $old := dig $name $text $before }}
+    {{- if and (ne $old $text) (or $isRunning (not (hasPrefix "settings." $name))) }}
+      {{- $hint := eq $name "founders" | ternary ", and use replicas to change the number of nodes" "" }}
+      {{- fail (printf "%s cannot change; %s%s" $name (empty $old | ternary "remove it" (print "set it back to " $old)) $hint) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 

@@ -3,7 +3,7 @@ kind: StatefulSet
 metadata:
   {{- include "sierradb.metadata" (list . "server" "") | nindent 2 }}
   annotations:
-    sierradb/founders: {{ toJson .Values.founders | quote }}
+    sierradb/fixed-values: {{ include "sierradb.fixedValues" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ print .Release.Name "-nodes" | quote }}
