@@ -42,6 +42,8 @@ pub(super) struct MembershipRun {
     pub(super) views: RefCell<BTreeMap<NodeId, ClusterView>>,
     /// All nodes that any node has ever listed as cluster members.
     known: RefCell<BTreeSet<NodeId>>,
+    /// The nodes that have ever run as members.
+    started: RefCell<BTreeSet<NodeId>>,
     /// The simulated time at which the membership checker last read the disks.
     checked_ms: Cell<u64>,
     boots: Cell<u64>,
@@ -57,6 +59,7 @@ pub(in crate::lane) fn run(scenario: Scenario, options: &Options) -> Outcome {
         operator: RefCell::default(),
         views: RefCell::default(),
         known: RefCell::default(),
+        started: RefCell::default(),
         checked_ms: Cell::new(0),
         boots: Cell::new(0),
         machines: RefCell::default(),
@@ -118,7 +121,9 @@ impl MembershipRun {
     /// Returns whether every bucket would currently survive the loss of one disk.
     pub(super) fn is_redundant(&self, machines: &[SimHost]) -> bool {
         self.check_disks(machines);
-        self.observed.borrow().members.as_ref().is_some_and(MemberHistory::is_redundant)
+        // A cluster that only one founder knows of would be lost with its disk. It cannot have stored an event yet.
+        self.started.borrow().len() > 1
+            && self.observed.borrow().members.as_ref().is_some_and(MemberHistory::is_redundant)
     }
 
     /// Returns whether `node` was once a member but is no longer in any running node's view.
@@ -290,6 +295,7 @@ impl MembershipRun {
     /// Periodically records the node's view of the cluster, and checks the membership state stored on all disks. Never
     /// returns.
     async fn poll_membership(&self, env: &NodeEnv, node: &Node, followed: &[Cell<u64>]) {
+        self.started.borrow_mut().insert(node.id());
         loop {
             let view = ClusterView::from_node(node, followed.iter().map(Cell::get).collect());
             self.known.borrow_mut().extend(view.states.keys());
