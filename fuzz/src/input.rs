@@ -3,15 +3,15 @@
 use crate::{
     acl_rules, bundle_load, catalog_decode, certificate_parse, checkpoint_decode, command_parse,
     compacted_decode, config_load, disk_ops, frame_decode, frame_redact, manifest_decode,
-    message_decode, payload_show, record_decode, removal_decode, repro_load, resp_decode,
-    sealed_index_decode, user_notes, users_load,
+    message_decode, payload_show, record_decode, removal_decode, reply_decode, repro_load,
+    resp_decode, sealed_index_decode, user_notes, users_load,
 };
 
 /// A fuzz target: the name of its corpus, and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 21] = [
+pub const TARGETS: [Target; 22] = [
     ("acl_rules", acl_rules),
     ("bundle_load", bundle_load),
     ("catalog_decode", catalog_decode),
@@ -28,6 +28,7 @@ pub const TARGETS: [Target; 21] = [
     ("payload_show", payload_show),
     ("record_decode", record_decode),
     ("removal_decode", removal_decode),
+    ("reply_decode", reply_decode),
     ("repro_load", repro_load),
     ("resp_decode", resp_decode),
     ("sealed_index_decode", sealed_index_decode),

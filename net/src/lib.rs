@@ -33,7 +33,7 @@ pub use link::{MdnsMode, P2pOptions};
 pub use listener::{Acceptor, Client, ClientCounts, ClientSlot};
 pub use outgoing::{OutputBuffer, PushClosed, PushSender, ReplyWriter};
 pub use peeked::peek;
-pub use resp::{AuthState, Decoder, Dialect, Encoder, ProtocolError};
+pub use resp::{AuthState, Decoder, Dialect, Encoder, InvalidReply, ProtocolError, ReplyDecoder};
 #[cfg(feature = "fuzzing")]
 pub use tls::parse_certificates;
 pub use tls::{PemFiles, TlsAcceptor, TlsConnector, TlsError, TlsFiles, Validity};

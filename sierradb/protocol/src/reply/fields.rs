@@ -31,15 +31,23 @@ impl<'a> Fields<'a> {
     ///
     /// Fails if `value` is an error reply, is not a map, or has a key that is not a string.
     pub fn of(value: &'a Value) -> Result<Self, ReplyError> {
-        let entries: Vec<_> = match value {
-            Value::Map(entries) => entries.iter().map(|(key, value)| (key, value)).collect(),
+        let mut fields = Vec::new();
+        match value {
+            Value::Map(entries) => {
+                fields.reserve_exact(entries.len());
+                for (key, value) in entries {
+                    fields.push((key.text()?, value));
+                }
+            }
             Value::Array(items) if items.len().is_multiple_of(2) => {
-                items.chunks_exact(2).filter_map(as_pair).collect()
+                fields.reserve_exact(items.len() / 2);
+                for [key, value] in items.as_chunks().0 {
+                    fields.push((key.text()?, value));
+                }
             }
             other => return Err(other.unexpected("a map")),
-        };
-        let named = entries.into_iter().map(|(key, value)| Ok((key.text()?, value)));
-        named.collect::<Result<_, _>>().map(Self)
+        }
+        Ok(Self(fields))
     }
 
     /// Returns the map's keys in the order that the server sent them.
@@ -58,13 +66,6 @@ impl<'a> Fields<'a> {
 
     pub(crate) fn find(&self, name: &str) -> Option<&'a Value> {
         self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
-    }
-}
-
-fn as_pair(items: &[Value]) -> Option<(&Value, &Value)> {
-    match items {
-        [key, value] => Some((key, value)),
-        _ => None,
     }
 }
 

@@ -5,14 +5,12 @@ pub(crate) mod fields;
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use redis_protocol::resp3::decode::complete::decode_bytes_mut;
-use redis_protocol::resp3::types::BytesFrame;
+use bytes::{Bytes, BytesMut};
 use sierradb_io::{Io, Stream, site};
-use sierradb_net::{TlsConnector, TlsError, TlsFiles};
+use sierradb_net::{Dialect, Encoder, ReplyDecoder, TlsConnector, TlsError, TlsFiles};
 use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::reply::HelloReply;
-use sierradb_protocol::{Command, ErrorCode, Value};
+use sierradb_protocol::{Command, ErrorCode, Sink, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::base::config::{DEFAULT_USER, split_address};
@@ -68,9 +66,8 @@ pub(crate) struct RespClient {
     pub(super) stream: Box<dyn Stream>,
     address: String,
     requests: BytesMut,
-    pub(crate) replies: BytesMut,
+    pub(crate) replies: ReplyDecoder,
     reply_timeout: Duration,
-    max_reply_bytes: usize,
     /// How many partitions the database has.
     pub(crate) partitions: u16,
 }
@@ -118,9 +115,8 @@ impl RespClient {
             stream,
             address,
             requests: BytesMut::new(),
-            replies: BytesMut::new(),
+            replies: ReplyDecoder::new(max_reply_bytes),
             reply_timeout,
-            max_reply_bytes,
             partitions: 0,
         };
         let mut hello = vec!["HELLO", "3"];
@@ -159,18 +155,21 @@ impl RespClient {
     }
 
     fn queue_words(&mut self, words: Vec<Bytes>) {
-        self.requests.put_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            self.requests.put_slice(format!("${}\r\n", word.len()).as_bytes());
-            self.requests.put_slice(&word);
-            self.requests.put_slice(b"\r\n");
-        }
+        let mut encoder = Encoder::new(&mut self.requests, Dialect::Resp3);
+        encoder.array(words.len());
+        words.iter().for_each(|word| encoder.bulk(word));
     }
 
     /// Sends the queued requests and returns the next reply. An error reply becomes `RespError::Refused`.
     pub(crate) async fn next_reply(&mut self) -> Result<Value, RespError> {
+        // Most replies of a pipeline have already arrived, and need no timer.
+        let received = self.requests.is_empty().then(|| self.replies.next_reply().ok()?).flatten();
         let (io, timeout) = (self.io.clone(), self.reply_timeout);
-        match io.timeout(timeout, self.flush_and_read()).await {
+        let answer = match received {
+            Some(reply) => Some(Ok(reply)),
+            None => io.timeout(timeout, self.flush_and_read()).await,
+        };
+        match answer {
             Some(Ok(Value::Error { code, text })) => Err(RespError::Refused { code, text }),
             Some(answer) => answer,
             None => Err(RespError::Timeout { address: self.address.clone(), timeout }),
@@ -206,19 +205,12 @@ impl RespClient {
             sent.map_err(|error| self.connection_error(&error.to_string()))?;
         }
         loop {
-            match decode_bytes_mut(&mut self.replies) {
-                Ok(Some((frame, ..))) => {
-                    return frame_to_value(frame).ok_or_else(|| {
-                        self.connection_error("received a reply of an unknown type")
-                    });
-                }
-                Ok(None) if self.replies.len() > self.max_reply_bytes => {
-                    return Err(self.connection_error("the reply is too large"));
-                }
+            match self.replies.next_reply() {
+                Ok(Some(reply)) => return Ok(reply),
                 Ok(None) => {}
                 Err(error) => return Err(self.connection_error(&error.to_string())),
             }
-            match self.stream.read_buf(&mut self.replies).await {
+            match self.stream.read_buf(self.replies.input()).await {
                 Ok(0) => return Err(self.connection_error("the server closed it")),
                 Ok(_) => {}
                 // A TLS error can still occur here, because the server's rejection of the client certificate arrives
@@ -245,30 +237,4 @@ async fn tls_connector(io: &Io, server: &ServerArgs) -> Result<TlsConnector, Tls
 /// Returns whether an error comes from TLS. Plain sockets never return `InvalidData`.
 fn is_tls_error(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::InvalidData
-}
-
-/// Converts a RESP frame to a `Value`. Returns `None` for frames that SierraDB never sends.
-fn frame_to_value(frame: BytesFrame) -> Option<Value> {
-    let values =
-        |frames: Vec<BytesFrame>| frames.into_iter().map(frame_to_value).collect::<Option<_>>();
-    Some(match frame {
-        BytesFrame::BlobString { data, .. } => Value::Bulk(data),
-        BytesFrame::SimpleString { data, .. } => {
-            Value::Simple(String::from_utf8_lossy(&data).into_owned())
-        }
-        BytesFrame::SimpleError { data, .. } => {
-            let (code, text) = data.split_once(' ')?;
-            Value::Error { code: ErrorCode::from_word(code)?, text: text.to_owned() }
-        }
-        BytesFrame::Boolean { data, .. } => Value::Boolean(data),
-        BytesFrame::Number { data, .. } => Value::Integer(data),
-        BytesFrame::Null => Value::Null,
-        BytesFrame::Array { data, .. } => Value::Array(values(data)?),
-        BytesFrame::Push { data, .. } => Value::Push(values(data)?),
-        BytesFrame::Map { data, .. } => {
-            let entry = |(key, value)| Some((frame_to_value(key)?, frame_to_value(value)?));
-            Value::Map(data.into_iter().map(entry).collect::<Option<_>>()?)
-        }
-        _ => return None,
-    })
 }

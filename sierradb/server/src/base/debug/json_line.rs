@@ -37,7 +37,7 @@ impl JsonLine {
     }
 
     pub(crate) fn text(&mut self, name: &str, text: &str) {
-        self.put_field(name, "");
+        self.put_name(name);
         // Writing into a String cannot fail.
         quote(&mut self.text, text).unwrap_or_default();
     }
@@ -49,7 +49,11 @@ impl JsonLine {
 
     pub(crate) fn id(&mut self, name: &str, id: Option<Uuid>) {
         match id {
-            Some(id) => self.put_field(name, format_args!("\"{id}\"")),
+            Some(id) => {
+                self.put_name(name);
+                let mut buffer = Uuid::encode_buffer();
+                self.text.extend(["\"", id.hyphenated().encode_lower(&mut buffer), "\""]);
+            }
             None => self.null(name),
         }
     }
@@ -99,26 +103,58 @@ impl JsonLine {
     }
 
     fn put_field(&mut self, name: &str, value: impl Display) {
+        self.put_name(name);
+        // Writing into a String cannot fail.
+        write!(self.text, "{value}").unwrap_or_default();
+    }
+
+    fn put_name(&mut self, name: &str) {
         if !self.text.ends_with('{') {
             self.text.push(',');
         }
-        // Writing into a String cannot fail.
-        write!(self.text, "\"{name}\":{value}").unwrap_or_default();
+        self.text.push('"');
+        self.text.push_str(name);
+        self.text.push_str("\":");
     }
 }
 
 /// Appends `text` to `json` as a JSON string.
 pub(super) fn quote(json: &mut String, text: &str) -> std::fmt::Result {
-    if text.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\') {
-        json.extend(["\"", text, "\""]);
-        return Ok(());
+    // Without an early exit, the compiler checks many bytes at once.
+    let (has_control, has_quote) = text.bytes().fold((false, false), |(control, quote), byte| {
+        (control | (byte < b' '), quote | (byte == b'"') | (byte == b'\\'))
+    });
+    if has_control {
+        return write!(json, "{}", serde_json::Value::from(text));
     }
-    write!(json, "{}", serde_json::Value::from(text))
+    json.push('"');
+    let mut copied = 0;
+    if has_quote {
+        for (at, _) in text.bytes().enumerate().filter(|(_, byte)| matches!(byte, b'"' | b'\\')) {
+            json.push_str(text.get(copied..at).unwrap_or_default());
+            json.push('\\');
+            copied = at;
+        }
+    }
+    json.push_str(text.get(copied..).unwrap_or_default());
+    json.push('"');
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn text_is_quoted_as_serde_json_does_it(text in r#"[aé"\\]{0,8}[\n\x01]?"#) {
+            let mut json = String::new();
+            quote(&mut json, &text).unwrap();
+            prop_assert_eq!(json, serde_json::Value::from(text).to_string());
+        }
+    }
 
     #[test]
     fn a_line_is_valid_json_even_with_special_characters() {

@@ -49,8 +49,7 @@ fn peer_request_fails_if_the_reply_exceeds_the_timeout_or_size_limit() {
         assert!(peer.request(&Command::Ping(None)).await.unwrap_err().is_timeout());
         assert_eq!(io.clock().now().since(began).as_secs(), 5);
 
-        peer.replies.put_slice(b"$5000\r\n");
-        peer.replies.put_bytes(b'x', 1_000);
+        peer.replies.input().put_slice(b"$5000\r\n");
         let error = peer.next_reply().await.unwrap_err().to_string();
         assert!(error.ends_with("the reply is too large"), "{error}");
     });
