@@ -100,7 +100,7 @@ pub const KEYS: &[Key] = &[
     ),
     key("cache.capacity_bytes", at_least(0), Some("268435456")).help(
         "Size in bytes of the block cache for reads. The default shrinks if `memory.limit_bytes` \
-         is below 2 GiB",
+         is below 2 GiB, and is a 16th of a limit above 4 GiB",
     ),
     key("cache.filter_bytes", at_least(0), Some("268435456")).help(
         "Maximum memory in bytes for index filters, which let lookups skip index files. The \

@@ -23,7 +23,7 @@ const STREAM_CACHE_KEY: &str = "cache.stream_bytes";
 /// Returns the settings whose defaults scale with the memory limit, each with its least default under `limit`.
 fn cache_minimums(limit: u64) -> [(&'static str, u64); 4] {
     [
-        ("cache.capacity_bytes", 0),
+        ("cache.capacity_bytes", limit / 16),
         ("cache.filter_bytes", limit / 8),
         ("cache.head_bytes", limit / 32),
         ("network.output_max_bytes", OUTPUT_MIN_BYTES),
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn cache_sizes_scale_with_the_memory_limit_unless_set_explicitly() {
         assert_eq!(caches_mib(&configured("", 2 << 10)), [256, 256, 96, 128]);
-        assert_eq!(caches_mib(&configured("", 64 << 10)), [256, 8 << 10, 2 << 10, 128]);
+        assert_eq!(caches_mib(&configured("", 64 << 10)), [4 << 10, 8 << 10, 2 << 10, 128]);
         assert_eq!(configured("cache.filter_bytes = 5", 64 << 10).filter_bytes, 5);
         assert_eq!(caches_mib(&configured("", 256)), [32, 32, 12, 32]);
         assert_eq!(
