@@ -21,7 +21,7 @@ pub(crate) struct Options {
     /// Measured seconds per round [default: 1.5; 2 with --grown at the small scale; 3 at the full scale and with --cluster]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Number of streams of ten events in the groups warm, fields, cycle, mixed, cold, replays and groups, and of tags in umadb; with --nodes, the number of events to replay
+    /// Number of streams of ten events in the groups warm, fields, cycle, mixed, cold, replays and groups, and of tags in umadb; the group large has ten times as many; with --nodes, the number of events to replay
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub(super) streams: u64,
     /// Number of events for measuring memory use; 0 skips the measurement

@@ -84,6 +84,11 @@ impl Postgres {
         Ok(server)
     }
 
+    /// Sets the size of the shared buffers from the next startup on.
+    pub(super) fn set_buffers(&self, bytes: u64) -> Result<(), Failure> {
+        self.execute(&[&format!("ALTER SYSTEM SET shared_buffers = '{bytes}B'")])
+    }
+
     /// Inserts `events` events into each stream, in the same round-robin order that is used to fill SierraDB.
     pub(super) fn fill(&self, streams: u64, events: u64) -> Result<(), Failure> {
         let last = streams * events - 1;
@@ -135,24 +140,40 @@ impl Postgres {
 
     /// Measures `loads` whole-stream reads with a prepared statement, choosing streams as `Order::Spread` does. The
     /// first read is not timed.
-    pub(super) fn load(&self, streams: u64, events: u64, loads: u64) -> Result<Sample, Failure> {
-        // `\aset` stores the last result row in variables. If that row is not the stream's last event, the script
-        // divides by zero to make `pgbench` fail.
-        let script = format!(
-            "\\set stream :sent * {STRIDE} % {streams}\n\
-             \\set sent :sent + 1\n\
-             \\set stream_version -1\n\
-             SELECT * FROM events WHERE stream_id = lpad(:stream, {NAME_LEN}, '0') ORDER BY stream_version \\aset\n\
-             \\if :stream_version + 1 != {events}\n\
-             \\set wrong_number_of_events 1 / 0\n\
-             \\endif\n"
-        );
-        let sample = self.pgbench(&script, &[format!("--transactions={loads}")], Duration::ZERO)?;
+    pub(super) fn load(
+        &self,
+        streams: u64,
+        events: u64,
+        clients: usize,
+        loads: u64,
+    ) -> Result<Sample, Failure> {
+        let stream = format!("(:sent * {clients} + :client_id) * {STRIDE} % {streams}");
+        let each = loads / clients as u64;
+        let options = [format!("--client={clients}"), format!("--transactions={each}")];
+        let sample = self.pgbench(&load_script(&stream, events), &options, Duration::ZERO)?;
         if sample.requests != loads {
             let what = format!("{} of {loads} loads were logged", sample.requests);
             return Err(Failure::Output { command: "pgbench".to_owned(), what });
         }
         Ok(sample)
+    }
+
+    /// Lets `clients` load random streams for at least `time` after the warm-up.
+    pub(super) fn load_at_random(
+        &self,
+        streams: u64,
+        events: u64,
+        clients: usize,
+        warm_up: Duration,
+        time: Duration,
+    ) -> Result<Sample, Failure> {
+        let script = load_script(&format!("random(0, {})", streams - 1), events);
+        let seconds = (time + warm_up).as_secs() + 1;
+        self.pgbench(
+            &script,
+            &[format!("--client={clients}"), format!("--time={seconds}")],
+            warm_up,
+        )
     }
 
     /// Runs `script` with `pgbench` and returns the throughput and latency. The script variable `sent` starts at 0.
@@ -197,6 +218,21 @@ impl Drop for Postgres {
             println!("{failure}");
         }
     }
+}
+
+/// Returns a script that loads the stream whose number the expression `stream` gives.
+fn load_script(stream: &str, events: u64) -> String {
+    // `\aset` stores the last result row in variables. If that row is not the stream's last event, the script divides by
+    // zero to make `pgbench` fail.
+    format!(
+        "\\set stream {stream}\n\
+         \\set sent :sent + 1\n\
+         \\set stream_version -1\n\
+         SELECT * FROM events WHERE stream_id = lpad(:stream, {NAME_LEN}, '0') ORDER BY stream_version \\aset\n\
+         \\if :stream_version + 1 != {events}\n\
+         \\set wrong_number_of_events 1 / 0\n\
+         \\endif\n"
+    )
 }
 
 fn is_root() -> bool {

@@ -30,6 +30,8 @@ pub(super) enum Group {
     Mixed,
     /// Loads from the disk, against PostgreSQL
     Cold,
+    /// Loads among ten times as many events, from the page cache and from the disk, against PostgreSQL
+    Large,
     /// EWRITE with tags and conditions, against EAPPEND and PostgreSQL
     Conditions,
     /// EALL with ORDERED against plain EALL, and with a large filter against a small one
@@ -89,6 +91,7 @@ impl Group {
             Self::Mixed => MIXED.iter().collect(),
             Self::Umadb => umadb::rows(),
             Self::Cold => COLD.iter().collect(),
+            Self::Large => vec![&LARGE_WARM, &LARGE_COLD],
             Self::Conditions => conditions::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Replays => replays::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Groups => groups::rows(),
@@ -225,6 +228,11 @@ const MIXED: [Row; 2] = [
     Row { name: "load beside 64 writers, 1 client", clients: 1, ..MIXED_LOAD },
     Row { name: "load beside 64 writers, 16 clients", ..MIXED_LOAD },
 ];
+
+pub(super) const LARGE_WARM: Row =
+    Row { name: "large database, warm load, 16 clients", rate_min: Some(2.0), ..LOAD };
+const LARGE_COLD: Row =
+    Row { name: "large database, cold load, 16 clients", rate_min: Some(1.6), ..LOAD };
 
 const COLD: [Row; 2] = [
     Row { name: "cold load of 10 events, 1 client", clients: 1, rate_min: Some(1.7), ..LOAD },

@@ -70,7 +70,7 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
             }
             Group::Umadb => umadb::measure(bench, &mut results)?,
             Group::Compression => compression::measure(bench, &mut results)?,
-            Group::Cold => cold::measure(bench, &mut results)?,
+            Group::Cold | Group::Large => cold::measure(bench, group, &mut results)?,
             Group::Appends => measure_appends(bench, &mut results)?,
             Group::Reads | Group::Warm | Group::Fields | Group::Cycle | Group::Mixed => {
                 warm::measure(bench, group, &mut results)?;
