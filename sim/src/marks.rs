@@ -33,7 +33,7 @@ const fn members_mark(name: &'static str, seeds: u64) -> RequiredMark {
 }
 
 /// The instrumented code locations that each kind of simulation must reach.
-pub const REQUIRED_MARKS: [RequiredMark; 65] = [
+pub const REQUIRED_MARKS: [RequiredMark; 66] = [
     disk_mark("append.cold_read", 50),
     disk_mark("append.group_commit", 200),
     disk_mark("append.refused_full", 2_000),
@@ -82,6 +82,7 @@ pub const REQUIRED_MARKS: [RequiredMark; 65] = [
     everything_mark("compaction.done", 200),
     everything_mark("compaction.old_segment", 300),
     everything_mark("feature.enabling", 50),
+    everything_mark("order.logs_merged", 100),
     everything_mark("order.second_round", 100),
     everything_mark("order.tick", 50),
     everything_mark("recovery.checkpoint_used", 50),

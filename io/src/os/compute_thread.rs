@@ -16,8 +16,9 @@ use tokio::task::{JoinError, JoinHandle};
 
 use crate::Fut;
 
-/// The number of jobs that the compute thread accepts at once: one running, and one queued to keep the thread busy.
-const MAX_JOBS: usize = 2;
+/// The number of jobs that the compute thread accepts at once. The queued ones keep it busy while the shared thread
+/// serves its sockets.
+const MAX_JOBS: usize = 8;
 
 /// A lazily started compute thread, which takes CPU-bound jobs off the shared runtime thread.
 #[derive(Debug, Default)]
@@ -127,8 +128,9 @@ mod tests {
         assert_eq!(block_on(thread_of_work(&beside)), Some("scans".to_owned()));
         let (go, wait) = sync_channel::<()>(0);
         let first = beside.offload_or_run(Box::pin(async move { wait.recv().unwrap() }));
-        let second = beside.offload_or_run(Box::pin(async {}));
-        assert_eq!(block_on(thread_of_work(&beside)), thread_name(), "both places are taken");
+        let queued =
+            Vec::from_iter((1..MAX_JOBS).map(|_| beside.offload_or_run(Box::pin(async {}))));
+        assert_eq!(block_on(thread_of_work(&beside)), thread_name(), "all places are taken");
         let name = Arc::new(Mutex::new(None));
         let told = Arc::clone(&name);
         let third = beside.offload(Box::pin(async move { *told.lock().unwrap() = thread_name() }));
@@ -136,7 +138,9 @@ mod tests {
         block_on(async {
             third.await;
             first.await;
-            second.await;
+            for job in queued {
+                job.await;
+            }
         });
         assert_eq!(name.lock().unwrap().as_deref(), Some("scans"), "it has waited");
         assert_eq!(block_on(thread_of_work(&beside)), Some("scans".to_owned()));

@@ -97,6 +97,8 @@ pub use store::database::Database;
 #[doc(hidden)]
 pub use store::last_backups::{BackupReports, LastBackup, LastBackups};
 #[doc(hidden)]
+pub use store::log_merge::{LogMerge, MergeStop};
+#[doc(hidden)]
 pub use store::ordered_reads::TimedEvent;
 pub use verify::dump::{DumpItem, OnItem, dump_segment};
 pub use verify::report::{

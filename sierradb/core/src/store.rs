@@ -54,6 +54,7 @@ mod filtered_reads;
 pub(crate) mod folders;
 pub(crate) mod last_backups;
 mod launcher;
+pub(crate) mod log_merge;
 pub(crate) mod ordered_reads;
 mod removal;
 mod replicas;

@@ -33,6 +33,13 @@ sierradb_io::knobs! {
     /// The most index pages that a lookup requests at once.
     PREFETCHED_INDEX_PAGES: usize = 16, least 1;
 
+    /// The size of each read of an ordered replay from a log, unless the next frame is longer.
+    LOG_READ_BYTES: usize = 32 << 10, least 128;
+
+    /// The number of frames that an ordered replay may skip in a log before it has found a wanted one. At the limit, it
+    /// reads partition by partition.
+    LOG_SKIPPED_FRAMES: u64 = 64, least 1;
+
     /// A search yields to other tasks after this many work units, as defined at `SEARCH_WORK`.
     SEARCH_TURN_WORK: u64 = 1_024, least 4;
 

@@ -582,5 +582,8 @@ pub(crate) const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The most frame bytes in a block of a compacted segment. A larger frame gets a block of its own.
 pub(crate) const COMPACTED_BLOCK_BYTES: u64 = 16 << 10;
 
+/// The longest frame that an ordered replay takes straight from a log. After a longer one, it reads partition by partition.
+pub(crate) const LOG_MERGE_FRAME_BYTES: u64 = 256 << 10;
+
 /// The largest `COMPACTED_BLOCK_BYTES` of any release.
 pub(crate) const MAX_COMPACTED_BLOCK_BYTES: u64 = 64 << 10;

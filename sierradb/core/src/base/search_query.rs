@@ -18,6 +18,7 @@ pub struct Search {
     query: Arc<Query>,
     key: Option<Key>,
     partition_key: Option<Uuid>,
+    wants_first_events: bool,
 }
 
 /// The part of a search that its clones share.
@@ -60,13 +61,25 @@ impl Search {
 
     fn with_starts(filter: Filter, starts: Vec<u64>) -> Self {
         let matchers = filter.alternatives.chunks(MATCHER_WIDTH).map(Matcher::new).collect();
-        Self { query: Arc::new(Query { filter, starts, matchers }), key: None, partition_key: None }
+        let query = Arc::new(Query { filter, starts, matchers });
+        Self { query, key: None, partition_key: None, wants_first_events: false }
     }
 
     /// Restricts the search to events with this partition key. Searching by `Key::Name` is faster than by `Key::Uuid`.
     #[must_use]
     pub fn with_key(self, key: Key) -> Self {
         Self { partition_key: Some(key.uuid()), key: Some(key), ..self }
+    }
+
+    /// Restricts the search to events of version 0. A search that is sent to another node loses this restriction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_first_events(self) -> Self {
+        Self { wants_first_events: true, ..self }
+    }
+
+    pub(crate) fn wants_first_events(&self) -> bool {
+        self.wants_first_events
     }
 
     /// Returns the filter that events must pass.
@@ -111,6 +124,7 @@ impl Search {
         };
         let matchers = &self.query.matchers;
         self.partition_key.is_none_or(|key| key == event.partition_key)
+            && (event.stream_version == 0 || !self.wants_first_events)
             && event.timestamp_ns >= self.since_ns()
             && (matchers.is_empty() || matchers.iter().enumerate().any(is_matched))
     }

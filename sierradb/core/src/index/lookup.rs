@@ -246,6 +246,11 @@ impl SegmentSet {
         self.corruptions.restore(places);
     }
 
+    /// Whether any corrupt location of this bucket is known.
+    pub(crate) fn has_corruption(&self) -> bool {
+        self.read().corruption.is_some() || !self.corruptions.is_empty()
+    }
+
     /// Returns all known corrupt locations of this bucket, without duplicates.
     pub(crate) fn corrupt_locations(&self) -> Vec<DamagedPlace> {
         let end = self.read().corruption.clone();

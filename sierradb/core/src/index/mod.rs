@@ -5,6 +5,7 @@
 //! - `file` builds and reads the index file (`.idx`) of a sealed segment, and the runs that merge many such files.
 //! - `lookup` combines both for one bucket. It searches the live indexes first, and then the runs and index files from
 //!   newest to oldest. It also caches stream heads, and tracks corrupt frames and index files that need a rebuild.
+//! - `first_frames` marks the frames in which a stream begins.
 //! - `secondary` finds candidates for filters and conditions. It has its own files and invariants.
 //!
 //! # Invariants
@@ -18,6 +19,7 @@
 //! seal, merge and rebuild.
 
 pub(crate) mod file;
+pub(crate) mod first_frames;
 pub(crate) mod lookup;
 pub(crate) mod memory;
 pub(crate) mod removed;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use sierradb_protocol::PartitionId;
 
 use super::candidates::{Candidates, ScanStep, WorkBudget};
+use super::first_events::FirstEvents;
 use super::scan::scan;
 use super::select_events::ScanSource;
 use super::visibility::Visibility;
@@ -18,6 +19,9 @@ use crate::base::limits::SEARCH_UNIT_BYTES;
 use crate::base::search_query::{Matches, Search};
 use crate::index::lookup::SegmentSet;
 use crate::segment::event_codec::append_time_of_body;
+
+/// A search for first events counts one unit of work for this many index entries.
+const ENTRIES_PER_UNIT: u64 = 32;
 
 /// Returns the events in `range` that match `search`, stopping after about `work` units of work. Each call advances by
 /// at least one sequence.
@@ -45,15 +49,34 @@ pub(crate) async fn search(
     // Start with a small batch of candidates and double it each time, because a search for a few events usually finds
     // them early.
     let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS.get());
+    // The index lacks the streams that begin in a corrupt frame, so the search must come across that frame.
+    let mut first_events =
+        (search.wants_first_events() && !segment_set.has_corruption()).then(FirstEvents::default);
     let first = visibility.first_visible(range.start..end);
     found.matches.next = first;
     while found.matches.next < end && !found.is_full && !work.is_spent() {
-        let (run, after) =
+        let (mut run, mut after) =
             next_range(&mut candidates, found.matches.next..end, run_events as u64, &mut work)
                 .await;
         let covered = after - found.matches.next;
         let is_scattered = covered / SEARCH_SCATTER_FACTOR.get() >= run.end - run.start;
         found.matches.next = run.start;
+        if let Some(first_events) = first_events.as_mut().filter(|_| !run.is_empty()) {
+            let marked_end = first_events.load(segment_set, partition.get(), run.start).await;
+            if marked_end < run.end {
+                (run.end, after) = (marked_end, marked_end);
+                // The index cursors cannot go back.
+                candidates = Candidates::new(segment_set, partition, search);
+            }
+            let units = (run.end - run.start).div_ceil(ENTRIES_PER_UNIT);
+            found.matches.scanned_bytes += usize::try_from(units).unwrap_or(0) * SEARCH_UNIT_BYTES;
+            work.spend(units).await;
+        }
+        let source = ScanSource::Partition {
+            partition: partition.get(),
+            is_scattered: is_scattered || first_events.is_some(),
+            first_events: first_events.as_ref(),
+        };
         // The read is boxed, because each level of a search copies its future, even if there is no candidate.
         let read = match run.is_empty() {
             true => Ok(()),
@@ -63,7 +86,7 @@ pub(crate) async fn search(
                     partition,
                     visibility,
                     run.end,
-                    is_scattered,
+                    source,
                     &mut found,
                     &mut work,
                 ))
@@ -121,14 +144,13 @@ async fn read_range(
     partition: PartitionId,
     visibility: &Visibility,
     end: u64,
-    is_scattered: bool,
+    source: ScanSource<'_>,
     found: &mut MatchCollector<'_>,
     work: &mut WorkBudget,
 ) -> Result<(), ReadError> {
     while found.matches.next < end {
         let part = ReadRange::from(found.matches.next, SCAN_CHUNK_EVENTS.get());
         let part = ReadRange { end: end - 1, max_bytes: SCAN_TURN_BYTES.get(), ..part };
-        let source = ScanSource::Partition { partition: partition.get(), is_scattered };
         let partition_end = segment_set.partition_end(partition);
         let visited = scan(segment_set, source, partition_end, part, visibility, found).await?;
         if !visited.has_more && !found.is_full {

@@ -11,6 +11,8 @@
 //! `from_cache` is the fast path for a stream whose events are all in the stream cache, and `extend_cache` adds newly
 //! committed events to that cache. `filtered_scan` reads only the sequences that `candidates` and `stream_cursor`
 //! cannot rule out. `frame_span` uses the indexes to determine which events a corrupt frame contains.
+//! `first_events` lets a listing of streams skip the frames in which none begins.
+//! `log_reader` reads all partitions of a bucket in the order of its log, for ordered replays.
 //!
 //! # Invariants
 //! - The end of the range is fixed when the scan starts, and never exceeds what is committed at that time.
@@ -25,9 +27,11 @@
 mod candidates;
 pub(crate) mod extend_cache;
 pub(crate) mod filtered_scan;
+mod first_events;
 pub(crate) mod frame_span;
 pub(crate) mod from_cache;
 pub(crate) mod locate;
+pub(crate) mod log_reader;
 pub(crate) mod read_ahead;
 pub(crate) mod scan;
 pub(crate) mod select_events;

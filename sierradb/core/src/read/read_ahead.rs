@@ -71,6 +71,9 @@ pub(super) fn fetch_ahead(
                 is_cut |= covered < frames.len();
                 frames.truncate(covered);
             }
+            ScanSource::Partition { first_events: Some(_), .. } => {
+                load_cached_frames(file, frames, &mut allowance);
+            }
             ScanSource::Partition { .. } => {
                 for place in first_per_frame(frames).filter(|place| place.bytes.is_none()) {
                     place.bytes = file.data.cached_from(place.offset);

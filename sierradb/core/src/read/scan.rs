@@ -48,7 +48,7 @@ pub(crate) async fn visit_partition(
     visitor: &mut dyn EventVisitor,
 ) -> Result<Visited, ReadError> {
     let end = segment_set.partition_end(partition);
-    let source = ScanSource::Partition { partition: partition.get(), is_scattered: false };
+    let source = ScanSource::partition(partition.get());
     scan(segment_set, source, end, range, visibility, visitor).await
 }
 
@@ -158,13 +158,16 @@ async fn read_chunk(
         segment_set.streams.count_miss();
     }
     let mut located = locate_chunk(segment_set, source, chunk, out.range.direction).await?;
-    let mut trimmed = 0;
+    let mut left_out = 0;
     if let (ScanSource::Partition { .. }, Some(removed)) = (source, out.visibility.trims()) {
         for Locations { frames, .. } in &mut located {
             let count = frames.len();
             frames.retain(|place| !removed.trimmed.contains(place.position));
-            trimmed += (count - frames.len()) as u64;
+            left_out += (count - frames.len()) as u64;
         }
+    }
+    if let ScanSource::Partition { first_events: Some(first), .. } = source {
+        left_out += located.iter_mut().map(|it| first.drop_others(segment_set, it)).sum::<u64>();
     }
     let allowance = ReadAheadBudget::new(segment_set.prefetched_frames, keep);
     let is_cut = fetch_ahead(source, &mut located, allowance);
@@ -213,7 +216,7 @@ async fn read_chunk(
         }
     }
     let skipped = u64::from(is_cut && segment_set.bugs.skips_frame.is_on());
-    Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + trimmed + skipped)
+    Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + left_out + skipped)
 }
 
 fn select_from_frame<'a>(

@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use sierradb_protocol::PartitionId;
 
+use super::first_events::FirstEvents;
 use super::visibility::Visibility;
 use crate::base::event::{EventRecord, EventRef};
 use crate::base::extension::{self, ExtensionError};
@@ -21,10 +22,17 @@ pub(crate) enum ScanSource<'a> {
         partition: u16,
         /// Whether the reader skips the events around these, so that whole blocks are not worth loading.
         is_scattered: bool,
+        /// Set if only the frames in which a stream begins are wanted.
+        first_events: Option<&'a FirstEvents>,
     },
 }
 
 impl ScanSource<'_> {
+    /// Returns the source for reading all events of a partition.
+    pub(crate) fn partition(partition: u16) -> Self {
+        Self::Partition { partition, is_scattered: false, first_events: None }
+    }
+
     /// Whether only the wanted frames are read and cached, instead of their blocks.
     pub(super) fn is_scattered(self) -> bool {
         matches!(self, Self::Stream(_) | Self::Partition { is_scattered: true, .. })

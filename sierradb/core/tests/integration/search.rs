@@ -132,8 +132,12 @@ impl Store {
             };
             let expected: Vec<_> =
                 all.iter().filter(is_wanted).map(|event| event.partition_sequence).collect();
-            let search = key.into_iter().fold(Search::new(filter), Search::with_key);
+            let search =
+                key.clone().into_iter().fold(Search::new(filter.clone()), Search::with_key);
             assert_eq!(self.found(&search, range).await.unwrap(), expected, "{search:?} {range:?}");
+            let firsts = all.iter().filter(is_wanted).filter(|event| event.stream_version == 0);
+            let firsts: Vec<_> = firsts.map(|event| event.partition_sequence).collect();
+            assert_eq!(self.found(&search.only_first_events(), range).await.unwrap(), firsts);
         }
     }
 
@@ -371,6 +375,24 @@ fn search_for_a_rare_prefix_does_not_scan_the_log() {
             assert_eq!(store.found(&search, ReadRange::from(0, 9)).await.unwrap(), expected);
             assert!(store.reads(&search).await <= 4 * expected.len() as u64, "{prefix}");
         }
+    });
+}
+
+#[test]
+fn search_for_first_events_reads_no_other_frames() {
+    run(1, |host| async move {
+        let (store, key) = (Store::open(&host, 1).await, key("plain").uuid());
+        for nth in 0..205 {
+            let event = event(nth + 1, &format!("stream-{}", nth / 50), 3_000);
+            store.db.append_events(Transaction::new(key, key, [event]).unwrap()).await.unwrap();
+        }
+        store.wait_for_indexes().await;
+        assert!(store.db.stats().buckets[0].sealed > 3);
+        let search = Search::new(Filter::default()).only_first_events();
+        let all = ReadRange::from(0, 100);
+        assert_eq!(store.found(&search, all).await.unwrap(), [0, 50, 100, 150, 200]);
+        let found = store.db.search(PARTITION, &search, all).await.unwrap();
+        assert!(!found.has_more && found.scanned_bytes < 8 * 3_000, "{}", found.scanned_bytes);
     });
 }
 

@@ -74,7 +74,7 @@ sierradb_io::knobs! {
 
     /// The minimum number of events for which a scan runs on another thread. For a shorter scan, switching threads
     /// would take longer than the scan itself.
-    LONG_SCAN_EVENTS: u64 = 16, least 1;
+    LONG_SCAN_EVENTS: u64 = 4, least 1;
 
     /// Maximum bytes preallocated for the reply to a scan. A longer reply grows incrementally.
     SCAN_ROOM_MAX_BYTES: usize = 256 << 10, least 256;
@@ -115,6 +115,9 @@ sierradb_io::knobs! {
     /// An ordered read fetches this many events more from a remote partition than it expects to need, because a second
     /// read would delay the whole page.
     ORDERED_SPARE_EVENTS: usize = 12, least 0;
+
+    /// An ordered read merges the logs of the buckets if it expects at least this many events for each bucket.
+    LOG_MERGE_BUCKET_EVENTS: u64 = 16, least 0;
 
     /// The number of events that `EALL ORDERED` encodes between checks of whether to yield to other tasks.
     ORDERED_ENCODED_EVENTS: usize = 128, least 1;

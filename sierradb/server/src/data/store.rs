@@ -350,6 +350,21 @@ impl Store {
         }
     }
 
+    /// Returns whether the local logs of all buckets may be read up to a [`Horizon`], as far as they have got.
+    pub(crate) async fn may_replay_logs(&self) -> bool {
+        let Some(node) = &self.node else { return true };
+        let partitions = || (0..self.bucket_count()).map(PartitionId::new);
+        if partitions().any(|it| self.is_remote(it)) {
+            return false;
+        }
+        for partition in partitions() {
+            if !node.may_serve_locally(partition).await {
+                return false;
+            }
+        }
+        partitions().all(|it| node.has_applied_removals(it))
+    }
+
     /// Returns whether the local replica has caught up with all events and removals that subscribers have been notified
     /// of. Call this before the local read, not after it.
     fn is_caught_up(&self, partition: PartitionId) -> bool {

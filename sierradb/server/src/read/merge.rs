@@ -160,10 +160,9 @@ impl Merge {
         self.partition(event.partition_id.get()).next = event.partition_sequence;
     }
 
-    /// The next sequence of each partition, and whether any has more events.
-    pub(super) fn finish(self) -> (Vec<u64>, bool) {
-        let has_more = self.partitions.iter().any(|it| it.next < it.end);
-        (self.partitions.iter().map(|it| it.next).collect(), has_more)
+    /// Returns the next sequence of each partition.
+    pub(super) fn finish(self) -> Vec<u64> {
+        self.partitions.iter().map(|it| it.next).collect()
     }
 }
 
@@ -229,7 +228,7 @@ pub(super) mod tests {
                         Step::End => break,
                     }
                 }
-                next = merge.finish().0;
+                next = merge.finish();
                 if found.len() == before {
                     break;
                 }

@@ -14,6 +14,7 @@ pub(crate) mod page;
 pub(crate) mod past_end;
 pub(crate) mod plan;
 pub(crate) mod prefetch;
+mod replay;
 pub(crate) mod reply_budget;
 pub(crate) mod scan;
 pub(crate) mod start_positions;

@@ -4,6 +4,8 @@
 //! get later times. It then [merges](super::merge) the events up to that time. Unlike a plain `EALL` it cannot skip an
 //! unreadable partition, so a read error ends the page. A blocking read that finds nothing waits for new events, and
 //! then establishes a new horizon.
+//!
+//! If this node has all buckets, an unfiltered read first tries to [replay](super::replay) their logs.
 
 use bytes::BytesMut;
 use futures_util::future::{join, try_join_all};
@@ -17,6 +19,7 @@ use super::cursor::refuse_past_end;
 use super::merge::{Merge, Step};
 use super::page::Page;
 use super::plan::{ReadContext, ReadPlan, SearchTimer};
+use super::replay::{PageRoom, Replay};
 use super::reply_budget::ReplyBudget;
 use super::trim_counter::TrimCounter;
 use crate::base::blocking::time_left;
@@ -54,10 +57,25 @@ impl OrderedRead<'_> {
         let (next, has_more) = loop {
             let (held_bytes, lease) =
                 meter.lease_merge_buffer(horizon.ends.len(), reader.reply_max_bytes);
-            let mut merge = Merge::new(&horizon, sources.iter().map(|it| it.next), held_bytes);
-            let mut passed = TrimCounter::default();
-            let filled = self.fill_page(&mut merge, &mut passed, &mut page, meter).await;
-            let (next, has_more) = merge.finish();
+            let mut next: Vec<u64> = sources.iter().map(|it| it.next).collect();
+            let events = usize::try_from(self.plan.count).unwrap_or(usize::MAX);
+            let mut room = PageRoom { events, used_bytes: 0 };
+            let is_local = self.plan.search.is_none() && reader.database.may_replay_logs().await;
+            let replay = Replay { reader, plan: self.plan, horizon: &horizon };
+            let (mut passed, mut filled) = (TrimCounter::default(), Ok(()));
+            let is_complete = is_local
+                && Box::pin(replay.fill_page(&mut next, held_bytes, &mut room, &mut page, meter))
+                    .await;
+            if !is_complete {
+                let mut merge = Merge::new(&horizon, next.into_iter(), held_bytes);
+                filled = self.fill_page(&mut merge, room, &mut passed, &mut page, meter).await;
+                next = merge.finish();
+                if is_local && reader.database.may_have_trims() {
+                    // The cursor must not depend on the path.
+                    Box::pin(reader.database.local().skip_trimmed(&horizon, &mut next)).await;
+                }
+            }
+            let has_more = next.iter().zip(&horizon.ends).any(|(next, end)| next < end);
             drop(lease);
             if meter.is_exhausted() {
                 break (next, has_more);
@@ -153,14 +171,15 @@ impl OrderedRead<'_> {
     async fn fill_page(
         &self,
         merge: &mut Merge,
+        room: PageRoom,
         passed: &mut TrimCounter,
         page: &mut Page,
         meter: &mut ReplyBudget,
     ) -> Result<(), ReadError> {
         let (io, max_bytes) = (&self.reader.io, self.plan.max_bytes);
         let time = self.plan.search.as_ref().map(|_| SearchTimer::start(io));
-        let mut wanted = usize::try_from(self.plan.count).unwrap_or(usize::MAX);
-        let (mut bytes, mut events) = (0, Vec::new());
+        let PageRoom { events: mut wanted, used_bytes: mut bytes } = room;
+        let mut events = Vec::new();
         loop {
             let (mut reads, mut is_done, before) = (Vec::new(), false, bytes);
             while reads.is_empty() && !is_done && events.len() < ORDERED_ENCODED_EVENTS.get() {

@@ -50,7 +50,17 @@ impl Page {
     /// The buffer grows to at most twice `leased_bytes`, which doubling can reach too.
     pub(super) fn reserve(&mut self, sample: &EventRecord, count: usize, leased_bytes: usize) {
         let wanted = view(sample).encoded_len(None).saturating_mul(count);
-        let total = wanted.saturating_add(self.len()).min(leased_bytes.saturating_mul(2));
+        self.grow_to(wanted.saturating_add(self.len()), leased_bytes);
+    }
+
+    /// Like [`Self::reserve`], for `count` items in all that are slightly larger than those so far.
+    pub(super) fn reserve_for(&mut self, count: usize, leased_bytes: usize) {
+        let average = self.len() / self.items.max(1);
+        self.grow_to((average + average / 8).saturating_mul(count), leased_bytes);
+    }
+
+    fn grow_to(&mut self, total: usize, leased_bytes: usize) {
+        let total = total.min(leased_bytes.saturating_mul(2));
         // `BytesMut` would round a smaller step up to a doubling.
         if total / 2 >= self.bytes.capacity() {
             self.bytes.reserve(total - self.len());

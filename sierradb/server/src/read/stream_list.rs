@@ -1,5 +1,5 @@
-//! Collects the streams for ESTREAMS by scanning partitions for events of version 0. With a prefix it searches them,
-//! so that the secondary index can skip other streams.
+//! Collects the streams for ESTREAMS by searching partitions for events of version 0. The indexes skip the other events,
+//! and many streams that lack the prefix.
 
 use bytes::{Bytes, BytesMut};
 use sierradb::{
@@ -130,7 +130,9 @@ pub(crate) async fn list_streams(
     // A prefix that no filter accepts, such as half a UTF-8 character, cannot be sent to other nodes as a search.
     let text = prefix.as_deref().and_then(|it| str::from_utf8(it).ok());
     let selector = text.map(|it| Selector::new().prefix(it)).filter(|it| it.check().is_ok());
-    let search = selector.map(|it| Search::new(Filter::from(it).without_payload()));
+    let has_selector = selector.is_some();
+    let filter = selector.map(Filter::from).unwrap_or_default().without_payload();
+    let search = Search::new(filter).only_first_events();
     let mut listing = StreamLister::new(prefix.unwrap_or_default(), count, &mut page);
     listing.skips_streams = mutant_flag!(reader.io, listed_stream_lost);
     let (mut cut, mut meter) = (None, ReplyBudget::new(reader.output.clone(), None));
@@ -138,7 +140,9 @@ pub(crate) async fn list_streams(
         let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));
         loop {
             listing.next = *next;
-            let has_more = match listing.scan_partition(reader, partition, search.as_ref()).await {
+            // Without a selector, a search on another node would return all events in smaller batches than a scan.
+            let search = (has_selector || !reader.database.is_remote(partition)).then_some(&search);
+            let has_more = match listing.scan_partition(reader, partition, search).await {
                 Ok(has_more) => has_more,
                 Err(error) => {
                     cut.get_or_insert((turn, error));

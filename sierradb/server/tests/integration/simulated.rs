@@ -7,6 +7,7 @@ mod net;
 mod nodes;
 mod placement;
 mod remote_reads;
+mod replay;
 mod routing;
 mod turns;
 mod users;

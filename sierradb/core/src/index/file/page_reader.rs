@@ -136,6 +136,17 @@ impl PageReader {
         page_entries(bytes, section, page)
     }
 
+    /// Returns the one value that is computed from this file and cached like a page. Calls `compute` on a miss.
+    ///
+    /// # Errors
+    /// Returns the error of `compute`.
+    pub(crate) async fn derived<F: Future<Output = Result<Bytes, IndexError>>>(
+        &self,
+        compute: impl FnOnce() -> F,
+    ) -> Result<Bytes, IndexError> {
+        self.cache.get_or_load(BlockKey { file: self.id, block: u64::MAX }, compute).await
+    }
+
     /// Reads the entries of a page, bypassing the cache.
     ///
     /// # Errors

@@ -155,6 +155,10 @@ impl CorruptionList {
         noted.places.iter().map(place).collect()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().places.is_empty()
+    }
+
     fn lock(&self) -> MutexGuard<'_, ListState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -20,6 +20,7 @@ use uuid::Uuid;
 use super::block_vec::BlockVec;
 use super::ordinal_table::OrdinalTable;
 use super::streams::{NewStream, StreamRef, StreamSpan, StreamTable};
+use crate::index::first_frames;
 
 const FRAME_ALIGN: u64 = 8;
 
@@ -129,6 +130,8 @@ pub(crate) struct LiveIndex {
     pub(crate) ids: OrdinalTable,
     pub(crate) partitions: BTreeMap<u16, PartitionEvents>,
     pub(crate) streams: StreamTable,
+    /// The [bitmap](first_frames) of the frames in which a stream begins.
+    pub(crate) first_frames: Vec<u8>,
     last: LastFrame,
     /// Offset of the last frame, divided by 8; `None` before the first one.
     last_offset: Option<u32>,
@@ -142,6 +145,7 @@ impl LiveIndex {
             ids: OrdinalTable::new(),
             partitions: BTreeMap::new(),
             streams: StreamTable::new(hash_seed),
+            first_frames: Vec::new(),
             last: LastFrame { events: Vec::new(), is_first_of_partition: false },
             last_offset: None,
         }
@@ -240,6 +244,9 @@ impl LiveIndex {
             let (event, version) = resolve(&mut self.streams, event);
             let previous = self.streams.add_event(event.stream, version, ordinal);
             self.rows.push(EventRow { frame: row_frame, previous });
+            if version == 0 {
+                first_frames::mark(&mut self.first_frames, frame.offset);
+            }
             self.ids.insert(event.id_hash, ordinal);
             if let Some(key_hash) = event.key_hash {
                 self.ids.insert(key_hash, ordinal);
@@ -398,7 +405,8 @@ impl LiveIndex {
         let per_partition = size_of::<PartitionEvents>() + size_of::<u16>();
         let sizes = self.partitions.values().map(|events| events.ordinals.memory_bytes());
         let partitions: usize = sizes.map(|bytes| bytes + per_partition).sum();
-        let rows = self.rows.memory_bytes() + self.ids.memory_bytes();
+        let rows =
+            self.rows.memory_bytes() + self.ids.memory_bytes() + self.first_frames.capacity();
         rows + partitions + self.streams.memory_bytes() + size_of::<Self>()
     }
 

@@ -1,0 +1,103 @@
+//! The fast path of an unfiltered `EALL … ORDERED`: writes events to the page straight from the logs of the buckets.
+//!
+//! The page is the same as that of a [merge of the partitions](super::merge), which continues wherever this path stops.
+
+use sierradb::{Horizon, LogMerge, MergeStop};
+use sierradb_protocol::Position;
+use sierradb_protocol::reply::write_positioned;
+
+use super::page::Page;
+use super::plan::{ReadContext, ReadPlan};
+use super::reply_budget::ReplyBudget;
+use crate::base::event_view::view_borrowed;
+use crate::base::knobs::{LOG_MERGE_BUCKET_EVENTS, PAGE_TURN_BYTES};
+
+/// What is left of the limits of a page.
+pub(super) struct PageRoom {
+    /// The number of events that the page may still take.
+    pub(super) events: usize,
+    /// The bytes of the events that it has.
+    pub(super) used_bytes: usize,
+}
+
+pub(super) struct Replay<'a> {
+    pub(super) reader: &'a ReadContext,
+    pub(super) plan: &'a ReadPlan,
+    pub(super) horizon: &'a Horizon,
+}
+
+impl Replay<'_> {
+    /// Writes the events from `next` to `page`, and advances `next`. Returns whether the page is complete.
+    pub(super) async fn fill_page(
+        &self,
+        next: &mut Vec<u64>,
+        buffer_bytes: usize,
+        room: &mut PageRoom,
+        page: &mut Page,
+        meter: &mut ReplyBudget,
+    ) -> bool {
+        let store = &self.reader.database;
+        let left = self.horizon.ends.iter().zip(&*next).map(|(end, it)| end.saturating_sub(*it));
+        let expected = left.fold(0, u64::saturating_add).min(self.plan.count);
+        // A subscriber that has caught up finds its few events in memory.
+        if expected < LOG_MERGE_BUCKET_EVENTS.get() * u64::from(store.bucket_count()) {
+            return false;
+        }
+        let Some(mut logs) = store.local().merge_logs(self.horizon, next, buffer_bytes).await
+        else {
+            return false;
+        };
+        let expected = usize::try_from(expected).unwrap_or(usize::MAX);
+        let is_complete = loop {
+            match self.write_turn(&mut logs, room, page, meter).await {
+                Some(is_complete) => break is_complete,
+                None => page.reserve_for(expected, meter.allowed_bytes()),
+            }
+            page.maybe_yield().await;
+        };
+        *next = logs.next_sequences();
+        is_complete
+    }
+
+    /// Writes events until it is time to yield, and then returns `None`. Otherwise returns whether the page is complete.
+    async fn write_turn(
+        &self,
+        logs: &mut LogMerge,
+        room: &mut PageRoom,
+        page: &mut Page,
+        meter: &mut ReplyBudget,
+    ) -> Option<bool> {
+        let ReadPlan { max_bytes, with_position, .. } = *self.plan;
+        let (turn_end, mut is_full) = (page.len() + PAGE_TURN_BYTES.get(), false);
+        let (mut encoder, count) = page.writer();
+        let stop = logs.visit(|time_ns, event| {
+            let (len, data_len) = (encoder.total_len(), event.data_len());
+            // Only the first event of a reply may exceed its size limit.
+            is_full =
+                room.events == 0 || (room.used_bytes > 0 && room.used_bytes + data_len > max_bytes);
+            if is_full || len >= turn_end {
+                return false;
+            }
+            if !meter.try_reserve(len + data_len) {
+                meter.try_reserve(max_bytes); // the read is repeated with this much memory
+                is_full = true;
+                return false;
+            }
+            if with_position {
+                let (partition, sequence) = (event.partition_id, event.partition_sequence);
+                let position = Some(Position { time_ns, partition, sequence });
+                write_positioned(&mut encoder, position, |it| view_borrowed(event).write(None, it));
+            } else {
+                view_borrowed(event).write(None, &mut encoder);
+            }
+            *count += 1;
+            (room.events, room.used_bytes) = (room.events - 1, room.used_bytes + data_len);
+            true
+        });
+        match stop.await {
+            MergeStop::Refused => is_full.then_some(true),
+            MergeStop::End => Some(true),
+            MergeStop::GaveUp => Some(room.events == 0),
+        }
+    }
+}
