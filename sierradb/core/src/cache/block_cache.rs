@@ -85,6 +85,7 @@ pub(crate) struct BlockCache {
     block_len: usize,
     /// Whether the capacity is enough for a full block.
     pub(super) keeps_blocks: bool,
+    shard_bytes: u64,
     next_file: AtomicU64,
     /// Incremented whenever a file is invalidated, so that `offer` can reject data that was read earlier.
     epoch: AtomicU64,
@@ -115,6 +116,7 @@ impl BlockCache {
             shards,
             block_len,
             keeps_blocks,
+            shard_bytes: share,
             next_file,
             epoch,
             parsed,
@@ -133,6 +135,11 @@ impl BlockCache {
     /// Length of every block but the last of a file.
     pub(crate) fn block_len(&self) -> usize {
         self.block_len
+    }
+
+    /// Whether an entry of `len` bytes fits into the cache.
+    pub(crate) fn can_hold(&self, len: u64) -> bool {
+        len.saturating_add(ENTRY_OVERHEAD) <= self.shard_bytes
     }
 
     pub(crate) fn next_file_id(&self) -> FileId {

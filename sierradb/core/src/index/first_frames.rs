@@ -31,15 +31,22 @@ pub(crate) fn is_marked(bitmap: &[u8], offset: u64) -> bool {
 }
 
 impl SealedIndex {
-    /// Returns the bitmap of the frames in which a stream begins.
+    /// Returns the bitmap of the frames in which a stream begins, or `None` if it is too large for the block cache. Adds
+    /// the bytes that it reads to `read_bytes`.
     ///
     /// # Errors
     /// Fails on a corrupt page or a disk error.
-    pub(crate) async fn first_frames(&self) -> Result<Bytes, IndexError> {
-        self.pages.derived(|| self.read_first_frames()).await
+    pub(crate) async fn first_frames(
+        &self,
+        read_bytes: &mut usize,
+    ) -> Result<Option<Bytes>, IndexError> {
+        if !self.pages.can_cache(position(self.footer.used_len).0 as u64 + 1) {
+            return Ok(None);
+        }
+        self.pages.derived(|| self.read_first_frames(read_bytes)).await.map(Some)
     }
 
-    async fn read_first_frames(&self) -> Result<Bytes, IndexError> {
+    async fn read_first_frames(&self, read_bytes: &mut usize) -> Result<Bytes, IndexError> {
         let extent = self.footer.extent(Section::Streams);
         let mut reader = self.pages.section_reader(Section::Streams, extent);
         let (mut bitmap, mut entries) = (Vec::new(), Vec::new());
@@ -54,6 +61,7 @@ impl SealedIndex {
                     );
                 }
             }
+            *read_bytes += entries.len();
             entries.clear();
             tokio::task::yield_now().await; // cached pages would never yield to clients
         }

@@ -49,9 +49,12 @@ pub(crate) async fn search(
     // Start with a small batch of candidates and double it each time, because a search for a few events usually finds
     // them early.
     let mut run_events = range.max_events.clamp(1, SCAN_CHUNK_EVENTS.get());
-    // The index lacks the streams that begin in a corrupt frame, so the search must come across that frame.
+    // The index can only guess what a corrupt frame contains, so the search must come across that frame.
     let mut first_events =
         (search.wants_first_events() && !segment_set.has_corruption()).then(FirstEvents::default);
+    if first_events.is_some() {
+        run_events = SCAN_CHUNK_EVENTS.get();
+    }
     let first = visibility.first_visible(range.start..end);
     found.matches.next = first;
     while found.matches.next < end && !found.is_full && !work.is_spent() {
@@ -61,13 +64,19 @@ pub(crate) async fn search(
         let covered = after - found.matches.next;
         let is_scattered = covered / SEARCH_SCATTER_FACTOR.get() >= run.end - run.start;
         found.matches.next = run.start;
-        if let Some(first_events) = first_events.as_mut().filter(|_| !run.is_empty()) {
-            let marked_end = first_events.load(segment_set, partition.get(), run.start).await;
+        // A few candidates cost less to read than the marks of their segment.
+        let is_long = 2 * (run.end - run.start) >= SCAN_CHUNK_EVENTS.get() as u64;
+        if let Some(first_events) = first_events.as_mut().filter(|_| is_long) {
+            let read_bytes = &mut found.matches.scanned_bytes;
+            let marked_end =
+                first_events.load(segment_set, partition.get(), run.start, read_bytes).await;
             if marked_end < run.end {
                 (run.end, after) = (marked_end, marked_end);
                 // The index cursors cannot go back.
                 candidates = Candidates::new(segment_set, partition, search);
             }
+        }
+        if first_events.is_some() {
             let units = (run.end - run.start).div_ceil(ENTRIES_PER_UNIT);
             found.matches.scanned_bytes += usize::try_from(units).unwrap_or(0) * SEARCH_UNIT_BYTES;
             work.spend(units).await;

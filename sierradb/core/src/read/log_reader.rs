@@ -1,6 +1,6 @@
 //! Reads the transactions of all partitions of a bucket in the order of its log.
 //!
-//! The index is needed only to find the first frame in each segment. The reads bypass the block cache, because a replay
+//! The index is needed only to find the first frame, and again in each further segment. The reads bypass the block cache, because a replay
 //! uses each block once.
 //!
 //! The reader is only a fast path. It gives up at anything unusual, and reports no corruption: the caller continues with
@@ -15,7 +15,7 @@ use super::locate::sequence_frame;
 use super::select_events::{ScanSource, SelectedEvents};
 use super::visibility::Visibility;
 use crate::base::event::EventRef;
-use crate::base::knobs::{LOG_READ_BYTES, LOG_SKIPPED_FRAMES};
+use crate::base::knobs::{LOG_READ_BYTES, LOG_SKIPPED_FRAMES, SCAN_TURN_BYTES};
 use crate::cache::cached_file::read;
 use crate::cache::parsed_frames::{VerifiedFrame, is_large};
 use crate::index::file::run::Span;
@@ -25,6 +25,9 @@ use crate::segment::frame::{FRAME_HEADER_LEN, decode_body, decode_header, unveri
 
 /// The number of frames that each wanted frame allows the reader to skip.
 const SKIPS_PER_WANTED_FRAME: u64 = 8;
+
+/// A skipped frame counts once more for each multiple of this length.
+const SKIP_UNIT_BYTES: u64 = 4 << 10;
 
 /// The reader cannot continue, and the remaining events must be read partition by partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +65,8 @@ pub(crate) struct LogReader {
     unfinished: usize,
     /// Limits the work for frames that are trimmed, internal or before their partition's cursor.
     skips_left: u64,
+    /// The bytes of frames that the reader has skipped since it last yielded. The caller sees only the others.
+    skipped_bytes: usize,
 }
 
 impl PartitionCursor {
@@ -120,6 +125,7 @@ impl LogReader {
             chain: None,
             max_read_bytes,
             skips_left: LOG_SKIPPED_FRAMES.get(),
+            skipped_bytes: 0,
         }
     }
 
@@ -158,7 +164,9 @@ impl LogReader {
             cursor.filter(|it| it.is_unfinished() && it.read_to < header.next_sequence())
         else {
             self.buffer.advance(len);
-            self.skips_left = self.skips_left.checked_sub(1).ok_or(GaveUp)?;
+            self.skipped_bytes += len;
+            let skips = 1 + header.frame_len() / SKIP_UNIT_BYTES;
+            self.skips_left = self.skips_left.checked_sub(skips).ok_or(GaveUp)?;
             return Ok(None);
         };
         let is_foreign =
@@ -189,8 +197,10 @@ impl LogReader {
         let len = needed.max(LOG_READ_BYTES.get().min(self.max_read_bytes));
         let bytes = read(file.raw.as_ref(), self.offset, len.min(left.unwrap_or(len))).await;
         self.buffer = bytes.ok().filter(|it| it.len() >= needed).ok_or(GaveUp)?;
-        if file.view.compacted().is_some() {
-            tokio::task::yield_now().await; // the decompression took longer than the frames will
+        // Decompression takes longer than all other work on the frames.
+        if file.view.compacted().is_some() || self.skipped_bytes >= SCAN_TURN_BYTES.get() {
+            self.skipped_bytes = 0;
+            tokio::task::yield_now().await;
         }
         Ok(())
     }

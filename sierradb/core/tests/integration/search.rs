@@ -28,7 +28,11 @@ struct Store {
 
 impl Store {
     async fn open(host: &SimHost, seed: u64) -> Self {
-        let options = DatabaseOptions { cache_capacity_bytes: 0, ..no_reserve_options() };
+        Self::with_cache(host, seed, 0).await
+    }
+
+    async fn with_cache(host: &SimHost, seed: u64, cache_capacity_bytes: u64) -> Self {
+        let options = DatabaseOptions { cache_capacity_bytes, ..no_reserve_options() };
         let (io, db) = boot_and_open(host, options).await;
         Self { io, db, draws: Prng::new(seed) }
     }
@@ -204,7 +208,7 @@ fn search_results_match_a_full_scan_with_and_without_the_secondary_index() {
         assert_eq!(files.iter().filter(|path| path.contains('-')).count(), 1, "{files:?}");
         let images: Vec<_> = files.iter().map(|path| host.durable_image(path)).collect();
         files.iter().for_each(|path| assert!(host.remove_file(path)));
-        let mut store = Store::open(&host, 2).await;
+        let mut store = Store::with_cache(&host, 2, 1 << 20).await;
         store.check_searches(search_size(3, 10)).await;
         store.wait_for_indexes().await;
         let rebuilt = files.iter().map(|path| host.durable_image(path));
@@ -381,18 +385,22 @@ fn search_for_a_rare_prefix_does_not_scan_the_log() {
 #[test]
 fn search_for_first_events_reads_no_other_frames() {
     run(1, |host| async move {
-        let (store, key) = (Store::open(&host, 1).await, key("plain").uuid());
-        for nth in 0..205 {
-            let event = event(nth + 1, &format!("stream-{}", nth / 50), 3_000);
+        let (store, key) = (Store::with_cache(&host, 1, 1 << 20).await, key("plain").uuid());
+        for nth in 0..1_000 {
+            let event = event(nth + 1, &format!("stream-{}", nth / 250), 300);
             store.db.append_events(Transaction::new(key, key, [event]).unwrap()).await.unwrap();
         }
         store.wait_for_indexes().await;
         assert!(store.db.stats().buckets[0].sealed > 3);
         let search = Search::new(Filter::default()).only_first_events();
         let all = ReadRange::from(0, 100);
-        assert_eq!(store.found(&search, all).await.unwrap(), [0, 50, 100, 150, 200]);
+        assert_eq!(store.found(&search, all).await.unwrap(), [0, 250, 500, 750]);
         let found = store.db.search(PARTITION, &search, all).await.unwrap();
-        assert!(!found.has_more && found.scanned_bytes < 8 * 3_000, "{}", found.scanned_bytes);
+        assert!(
+            !found.has_more && found.scanned_bytes < 1_000 * 300 / 5,
+            "{}",
+            found.scanned_bytes
+        );
     });
 }
 

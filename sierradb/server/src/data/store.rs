@@ -353,16 +353,19 @@ impl Store {
     /// Returns whether the local logs of all buckets may be read up to a [`Horizon`], as far as they have got.
     pub(crate) async fn may_replay_logs(&self) -> bool {
         let Some(node) = &self.node else { return true };
-        let partitions = || (0..self.bucket_count()).map(PartitionId::new);
-        if partitions().any(|it| self.is_remote(it)) {
-            return false;
-        }
-        for partition in partitions() {
-            if !node.may_serve_locally(partition).await {
+        let mut partitions = (0..self.bucket_count()).map(PartitionId::new);
+        self.are_logs_served().await && partitions.all(|it| node.has_applied_removals(it))
+    }
+
+    /// Returns whether this node has a replica of each bucket, and may serve its events.
+    pub(crate) async fn are_logs_served(&self) -> bool {
+        let Some(node) = &self.node else { return true };
+        for partition in (0..self.bucket_count()).map(PartitionId::new) {
+            if self.is_remote(partition) || !node.may_serve_locally(partition).await {
                 return false;
             }
         }
-        partitions().all(|it| node.has_applied_removals(it))
+        true
     }
 
     /// Returns whether the local replica has caught up with all events and removals that subscribers have been notified

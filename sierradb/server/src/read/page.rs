@@ -41,6 +41,10 @@ impl Page {
         self.items
     }
 
+    pub(super) fn clear_items(&mut self) {
+        *self = Self { trimmed: self.trimmed, ..Self::new(self.dialect) };
+    }
+
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -27,7 +27,7 @@ pub(super) struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Writes the events from `next` to `page`, and advances `next`. Returns whether the page is complete.
+    /// Writes the events from `next` to the empty `page`, and advances `next`. Returns whether the page is complete.
     pub(super) async fn fill_page(
         &self,
         next: &mut Vec<u64>,
@@ -55,6 +55,12 @@ impl Replay<'_> {
             }
             page.maybe_yield().await;
         };
+        // A replica can turn out to have diverged at any time.
+        if !store.are_logs_served().await {
+            *room = PageRoom { events: room.events + page.item_count(), used_bytes: 0 };
+            page.clear_items();
+            return false;
+        }
         *next = logs.next_sequences();
         is_complete
     }

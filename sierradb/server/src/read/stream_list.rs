@@ -75,7 +75,12 @@ impl<'a> StreamLister<'a> {
                 store.visit_with_trimmed(partition, &Subject::Partition, range, self).await?;
             return Ok(visited.has_more);
         };
-        let range = ReadRange { max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
+        let mut range = ReadRange { max_bytes: SUBSCRIPTION_BATCH_BYTES.get(), ..range };
+        // A local search finds only first events, so it can stop after the one that begins the next page.
+        if !store.is_remote(partition) {
+            let wanted = self.max.saturating_sub(*self.found).saturating_add(1);
+            range.max_events = range.max_events.min(wanted);
+        }
         let is_continued = self.searched.replace(partition) == Some(partition);
         let Matches { events, next, has_more, scanned_bytes, .. } = match is_continued {
             true => store.continue_search_with_trimmed(partition, search, range).await?,

@@ -136,6 +136,11 @@ impl PageReader {
         page_entries(bytes, section, page)
     }
 
+    /// Whether a [derived](Self::derived) value of `len` bytes would be cached.
+    pub(crate) fn can_cache(&self, len: u64) -> bool {
+        self.cache.can_hold(len)
+    }
+
     /// Returns the one value that is computed from this file and cached like a page. Calls `compute` on a miss.
     ///
     /// # Errors
