@@ -356,6 +356,10 @@ pub enum Refusal {
         "bucket {bucket} is read-only after a disk error: {cause}; nothing was written. Check the disk, then restart the server"
     )]
     BucketReadOnly { bucket: u16, cause: String },
+    #[error(
+        "an earlier request of this connection has failed, so nothing was written; send CLIENT ORDERED to append again"
+    )]
+    EarlierError,
 }
 
 /// The stored event whose id a request tried to reuse.
@@ -470,6 +474,7 @@ impl Refusal {
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }
             | Self::ShuttingDown
+            | Self::EarlierError
             | Self::SlowLookup => ErrorCode::TryAgain,
             Self::PartitionUnavailable | Self::NoGroupLeader { .. } | Self::ChangeUnconfirmed => {
                 ErrorCode::ClusterDown

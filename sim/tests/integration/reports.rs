@@ -141,3 +141,8 @@ fn argument(it: &Argument) -> Json {
     ];
     fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
+
+#[test]
+fn an_error_stops_the_appends_of_an_ordered_connection() {
+    check(&script("ordered"));
+}

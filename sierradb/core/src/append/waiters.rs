@@ -123,6 +123,12 @@ impl PendingAppend {
         Self(PendingState::Elsewhere(answer))
     }
 
+    /// Returns whether the append passed its checks and got its append time as soon as it began. It can then fail only
+    /// through the disk, and each append that begins later gets a later time. In a cluster, this is never known.
+    pub fn is_planned(&self) -> bool {
+        matches!(self.0, PendingState::Planned { .. })
+    }
+
     pub(crate) fn ready(answer: AppendReply) -> Self {
         let (waiter, pending) = Self::with_sender(0);
         waiter.send(answer);

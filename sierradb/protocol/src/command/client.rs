@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::args::{Args, Upper, parse_number};
 use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
-use crate::command::table::Command;
+use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::limits::CLIENT_NAME_MAX_BYTES;
 use crate::parse_error::ParseError;
@@ -28,6 +28,7 @@ pub(super) const SPEC: Spec = Spec {
         LIST,
         NO_EVICT,
         NO_TOUCH,
+        ORDERED,
         REPLY,
         SETINFO,
         SETNAME,
@@ -119,6 +120,16 @@ const NO_TOUCH: Spec = Spec {
     ..COMMON
 };
 
+const ORDERED: Spec = Spec {
+    name: "ORDERED",
+    arity: 3,
+    since: "0.8.0",
+    summary: "Gives the pipelined appends of this connection rising positions, and refuses those after an error.",
+    arguments: &[SWITCH],
+    parse_any: Some(|args| Ok(AnyCommand::ClientOrdered(ClientOrdered::new(Switch::parse(args)?)))),
+    ..COMMON
+};
+
 const REPLY: Spec = Spec {
     name: "REPLY",
     arity: 3,
@@ -191,6 +202,25 @@ pub enum ClientCommand {
     Reply(ReplyMode),
     /// Lists the subcommands.
     Help,
+}
+
+/// `CLIENT ORDERED`: switches whether the appends of this connection get positions in the order of their requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientOrdered {
+    /// Whether the mode is turned on or off.
+    pub switch: Switch,
+}
+
+impl ClientOrdered {
+    /// Creates the request.
+    pub fn new(switch: Switch) -> Self {
+        Self { switch }
+    }
+
+    pub(crate) fn encode(self, words: &mut Words) {
+        words.option("ORDERED", Some(self.switch.as_str()));
+    }
 }
 
 /// The attribute that `CLIENT SETINFO` sets.

@@ -77,8 +77,8 @@ pub use acl::{Acl, Rules};
 pub use acl_tools::{AclDryRun, AclGenPass, AclShare};
 pub use auth::Auth;
 pub use client::{
-    ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,
-    Switch,
+    ClientCommand, ClientFilter, ClientKind, ClientList, ClientOrdered, LibraryAttribute,
+    ReplyMode, SkipMe, Switch,
 };
 pub use command_hints::CommandNote;
 pub use command_query::CommandQuery;

@@ -140,7 +140,9 @@ impl<'a> Profile<'a> {
                 ..EXCLUSIVE
             },
             AnyCommand::AclGenPass(_) => INDEPENDENT,
-            AnyCommand::AclDryRun(_) | AnyCommand::EBackupDone(_) => EXCLUSIVE,
+            AnyCommand::AclDryRun(_)
+            | AnyCommand::ClientOrdered(_)
+            | AnyCommand::EBackupDone(_) => EXCLUSIVE,
             AnyCommand::AclShare(_) | AnyCommand::EBackupForget(_) => {
                 Self { is_audited: true, ..EXCLUSIVE }
             }

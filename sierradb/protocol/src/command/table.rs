@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crate::command::acl::{self, Acl};
 use crate::command::acl_tools::{AclDryRun, AclGenPass, AclShare};
 use crate::command::auth::{self, Auth};
-use crate::command::client::{self, ClientCommand};
+use crate::command::client::{self, ClientCommand, ClientOrdered};
 use crate::command::command_query::{self, CommandQuery};
 use crate::command::config::{self, ConfigQuery};
 use crate::command::eack::{self, EAck};
@@ -141,7 +141,10 @@ commands! {
     /// Log in.
     Auth(Auth) = auth::SPEC;
     /// Inspect and manage client connections.
-    Client(ClientCommand) = client::SPEC;
+    Client(ClientCommand) = client::SPEC, added {
+        /// Keep the order of this connection's appends across partitions.
+        ClientOrdered(ClientOrdered),
+    };
     /// Redis `CLUSTER` with its raw arguments. The server rejects it.
     Cluster(Vec<Bytes>) = redis::CLUSTER;
     /// Describe the supported commands.

@@ -61,8 +61,8 @@ const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|lo
                      acl|users client|kill client|list client|no-evict egroup|resume egroup|seek egroup|skip egroup|update";
 
 /// The commands in `@fast`, in addition to every `HELP` subcommand.
-const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|reply \
-                    client|setinfo client|setname cluster command|count discard echo hello multi ping pubsub|channels \
+const FAST: &str = "acl|cat acl|whoami auth client|getname client|id client|info client|no-touch client|ordered \
+                    client|reply client|setinfo client|setname cluster command|count discard echo hello multi ping pubsub|channels \
                     pubsub|numpat pubsub|numsub quit readonly readwrite reset role select time unwatch watch";
 
 const CONNECTION: &str = "acl|whoami auth echo hello ping quit reset select";
@@ -110,7 +110,7 @@ pub(super) fn grants(category: &str, name: &str) -> bool {
 
 /// Whether `name` was added to its command after 0.6.0.
 pub(super) fn is_new_subcommand(name: &str) -> bool {
-    is_listed("ebackup|done ebackup|forget", name)
+    is_listed("client|ordered ebackup|done ebackup|forget", name)
         || is_listed("egroup|fail egroup|resume egroup|seek egroup|skip egroup|update", name)
 }
 

@@ -166,6 +166,12 @@ impl Client<'_> {
                 self.queue_request(rng, request);
                 self.queue_request(rng, vec!["READWRITE".into()]);
             }
+            // The role `dump` appends in this mode. A limited user could lose the permission to leave it.
+            Ok(AnyCommand::ClientOrdered(_)) if self.session.user.is_some() => {}
+            Ok(AnyCommand::ClientOrdered(_)) => {
+                self.queue_request(rng, request);
+                self.queue_request(rng, vec!["CLIENT".into(), "ORDERED".into(), "OFF".into()]);
+            }
             Ok(AnyCommand::Base(Command::Auth(auth))) if !is_valid(&auth) => {}
             Ok(AnyCommand::Base(Command::Reset)) => {
                 self.queue_request(rng, request);

@@ -1,5 +1,6 @@
 //! Runs `import`. However it ends, each stream must have the file's first events for it, in order. With exit code 0, it
-//! must have all. The ledger knows the transactions, so the usual checkers find those that are doubled, split or changed.
+//! must have all, and an ordered file with versions must have kept its order unless a run has warned. The ledger knows
+//! the transactions, so the usual checkers find those that are doubled, split or changed.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,8 @@ pub(super) struct InputFile {
     /// The number of the workload's keys that the file uses.
     keys: u32,
     renumber: bool,
+    /// Whether the append times must follow the file.
+    keeps_order: bool,
 }
 
 /// Imports `unfinished` or a new file. Returns the file if the import must be repeated.
@@ -28,7 +31,8 @@ pub(super) async fn run(
     unfinished: Option<InputFile>,
     rng: &mut Prng,
 ) -> CheckResult<Option<InputFile>> {
-    let (world, input) = (&env.ctx.world, unfinished.unwrap_or_else(|| InputFile::new(env, rng)));
+    let (world, mut input) =
+        (&env.ctx.world, unfinished.unwrap_or_else(|| InputFile::new(env, rng)));
     env.set_activity("import");
     input.ops.iter().for_each(|op| world.ledger.borrow_mut().begin_attempt(*op));
     let run = process::run(env, &input.text, 0..input.keys, rng, async |io, server, output| {
@@ -39,6 +43,8 @@ pub(super) async fn run(
     });
     let (run, boot) = (run.await?, world.disks.boot_count());
     input.ops.iter().for_each(|op| world.ledger.borrow_mut().record_unknown(*op, boot));
+    input.keeps_order &=
+        run.as_ref().is_some_and(|it| !it.err.contains("ordered reads may differ"));
     let Some(run) = run else { return Ok(Some(input)) };
     input.check(env, &run)?;
     Ok((run.code != Some(0)).then_some(input))
@@ -49,8 +55,9 @@ impl InputFile {
     fn new(env: &ActorEnv, rng: &mut Prng) -> Self {
         let (world, keys, tag) = (&env.ctx.world, pick(rng, &[1, 2, 4]), rng.next_u64() >> 1);
         let (has_versions, renumber) = pick(rng, &[(true, false), (true, true), (false, false)]);
-        let (is_ordered, mut versions) = (rng.chance(1, 4), BTreeMap::new());
-        let mut file = Self { text: String::new(), ops: Vec::new(), keys, renumber };
+        let (is_ordered, mut versions) = (rng.chance(1, 2), BTreeMap::new());
+        let keeps_order = is_ordered && has_versions && !renumber;
+        let mut file = Self { text: String::new(), ops: Vec::new(), keys, renumber, keeps_order };
         for _ in 0..rng.between(2, 14) {
             let key = u32::try_from(rng.below(keys.into())).unwrap_or(0);
             let (home, transaction) = (world.keyspace.key_at(key), rng.next_u64());
@@ -96,11 +103,13 @@ impl InputFile {
         let world = &env.ctx.world;
         let (log, ledger) = (world.disk_log.borrow(), world.ledger.borrow());
         let (mut streams, mut may_fail) = (BTreeMap::<&str, Vec<Option<u64>>>::new(), run.may_fail);
+        let mut times = Vec::new();
         for submission in self.ops.iter().map(|op| &ledger.op(*op).submission) {
             may_fail |= world.may_reject_appends(submission.partition);
             for event in &submission.events {
-                let version = log.events().get(&event.id).map(|it| it.version);
-                streams.entry(&event.stream).or_default().push(version);
+                let stored = log.events().get(&event.id);
+                streams.entry(&event.stream).or_default().push(stored.map(|it| it.version));
+                times.extend(stored.map(|it| it.timestamp_ns));
             }
         }
         let detail =
@@ -112,6 +121,9 @@ impl InputFile {
             return require(may_fail, "import", "failed", detail);
         }
         env.ctx.count("dump: imports");
+        require(!self.keeps_order || times.is_sorted(), "import", "global-order", || {
+            format!("the append times are {times:?}: {}", run.err)
+        })?;
         require(streams.values().flatten().all(Option::is_some), "import", "incomplete", detail)
     }
 }

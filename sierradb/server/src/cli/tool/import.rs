@@ -3,7 +3,8 @@
 //! A reader thread prepares the next batch while the current one is stored. `source` reads the bytes, `decoder` decompresses
 //! and decodes them, `json_splitter` finds the JSON objects, `line` parses each into an event, `keys` chooses its partition key, and
 //! `batcher` groups events into appends and appends into batches. The sibling module `import_writer` pipelines a batch to the server
-//! and retries it, and `import_policy` interprets the replies. After each batch, `removal` trims and erases what the file marks so.
+//! and retries it, `ordered` keeps the order across partitions, and `import_policy` interprets the replies.
+//! After each batch, `removal` trims and erases what the file marks so.
 //! `warnings` and `format_hints` explain input that is probably not what its user meant. `integrity` checks a file before all this,
 //! `missed_erasures` finds content that should be erased, and `dry_run` takes the place of `import_writer` for `--dry-run`.
 //!
@@ -29,6 +30,7 @@ mod json_splitter;
 mod keys;
 mod line;
 mod missed_erasures;
+mod ordered;
 mod removal;
 mod source;
 mod stream_order;
@@ -58,6 +60,7 @@ use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) use batcher::{Append, InputError};
 pub(super) use line::{EventLine, LineKind};
+pub(super) use ordered::{find_gap, interpret_failures, suit_ordered_mode, switch_ordered_mode};
 pub(super) use removal::PendingRemovals;
 pub(super) use source::Source;
 pub(super) use stream_order::{SerialStreams, Turn};
@@ -257,6 +260,7 @@ async fn import(
         return Ok(());
     }
     let mut settler = ImportWriter::new(io, &args.server, peer, versions);
+    settler.may_use_ordered_mode = server.number("node_count") == Some(1);
     outcome.stored = Some(settler.stored);
     let mut told = io.clock().now();
     loop {

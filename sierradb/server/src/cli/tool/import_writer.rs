@@ -9,21 +9,25 @@
 //! Event ids make retries safe: for an append that is already stored, the server repeats its original reply.
 //!
 //! The server guarantees the order of two appends to different partitions only if the first was acknowledged before the
-//! second began. So an append that the file marks as ordered waits until no append to another partition is in flight.
+//! second began. So an append that the file marks as ordered waits until no append to another partition is in flight,
+//! except in the first round on a single server, which uses `CLIENT ORDERED`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sierradb_io::{Io, cold_sort_by_key, mutant};
-use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer};
+use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer, Switch};
 use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
 use crate::base::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
 use crate::cli::tool::ServerArgs;
-use crate::cli::tool::import::{Append, EventLine, PendingRemovals, SerialStreams, Turn};
+use crate::cli::tool::import::{
+    Append, EventLine, PendingRemovals, SerialStreams, Turn, find_gap, interpret_failures,
+    suit_ordered_mode, switch_ordered_mode,
+};
 use crate::cli::tool::import_policy::{
     AppendFailure, AppendLocation, EventPresence, RetryDecision, StreamState, StreamStates,
     VersionPolicy, VersionRanges, explain_wrongver, stream_key,
@@ -91,6 +95,8 @@ pub(super) struct ImportWriter<'a> {
     /// error holds up the ordered appends after it. Afterwards it does not, because each would cost a round.
     expects_duplicates: bool,
     open_version: OpenVersion,
+    /// Whether the server is a single one, and has not refused `CLIENT ORDERED`.
+    pub(super) may_use_ordered_mode: bool,
     pub(super) stored: StoredCounts,
     pub(super) changes: InputDeviations,
     /// The stored events that have yet to be trimmed or erased.
@@ -116,6 +122,7 @@ impl<'a> ImportWriter<'a> {
             ordered_lines: None,
             expects_duplicates: false,
             open_version: OpenVersion::End,
+            may_use_ordered_mode: false,
             stored,
             changes,
             removals,
@@ -129,11 +136,12 @@ impl<'a> ImportWriter<'a> {
         mut appends: Vec<Append>,
         tell: &(dyn Fn(&str) + Sync),
     ) -> Result<(), WriteError> {
-        let (mut idle_rounds, mut is_sorted) = (0, false);
+        let (mut idle_rounds, mut is_sorted, mut is_retry) = (0, false, false);
         let mut progressed_at = self.io.clock().now();
         while !appends.is_empty() {
             let before = self.stored;
-            let failures = self.try_write(&appends).await;
+            let failures = self.try_write(&appends, is_retry, tell).await;
+            is_retry = true;
             let left = appends.into_iter().zip(failures);
             let mut left: Vec<_> = left.filter_map(|(it, failure)| Some((it, failure?))).collect();
             self.drop_stored_events(&mut left).await;
@@ -198,9 +206,14 @@ impl<'a> ImportWriter<'a> {
     }
 
     /// Makes one attempt to store `appends`. Returns the failure of each append, or `None` if it is stored.
-    async fn try_write(&mut self, appends: &[Append]) -> Vec<Option<AppendFailure>> {
+    async fn try_write(
+        &mut self,
+        appends: &[Append],
+        is_retry: bool,
+        tell: &(dyn Fn(&str) + Sync),
+    ) -> Vec<Option<AppendFailure>> {
         let mut failures: Vec<_> = appends.iter().map(|_| Some(AppendFailure::NoReply)).collect();
-        if let Err(error) = self.send_appends(appends, &mut failures).await {
+        if let Err(error) = self.send_round(appends, &mut failures, is_retry, tell).await {
             // Unanswered appends may or may not have been stored. Retry them on a new connection; event ids prevent
             // duplicates.
             self.peer = None;
@@ -213,17 +226,54 @@ impl<'a> ImportWriter<'a> {
         failures
     }
 
-    async fn send_appends(
+    async fn send_round(
         &mut self,
         appends: &[Append],
         failures: &mut [Option<AppendFailure>],
+        is_retry: bool,
+        tell: &(dyn Fn(&str) + Sync),
     ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
             None => RespClient::connect(self.io, self.server).await?,
         };
         self.fetch_partition_ends(&mut peer, appends).await?;
-        let mut streams = fetch_next_versions(&mut peer, appends).await?;
+        let streams = fetch_next_versions(&mut peer, appends).await?;
+        let may_have_gap = is_retry || self.ordered_lines.is_none();
+        if may_have_gap
+            && !self.changes.is_reordered
+            && let Some(warning) = find_gap(&mut peer, appends, self.versions, &streams).await?
+        {
+            tell(&warning);
+            self.changes.is_reordered = true;
+        }
+        let mut is_ordered_mode = self.may_use_ordered_mode
+            && !is_retry
+            && !self.expects_duplicates
+            && suit_ordered_mode(appends, self.versions, &streams);
+        if is_ordered_mode {
+            is_ordered_mode = switch_ordered_mode(&mut peer, Switch::On, tell).await?;
+            self.may_use_ordered_mode = is_ordered_mode;
+        }
+        self.send_appends(&mut peer, appends, failures, streams, is_ordered_mode).await?;
+        if is_ordered_mode {
+            self.changes.is_reordered |= interpret_failures(failures);
+            if !switch_ordered_mode(&mut peer, Switch::Off, tell).await? {
+                return Ok(()); // the next round connects again
+            }
+        }
+        self.peer = Some(peer);
+        Ok(())
+    }
+
+    async fn send_appends(
+        &mut self,
+        peer: &mut RespClient,
+        appends: &[Append],
+        failures: &mut [Option<AppendFailure>],
+        mut streams: StreamStates,
+        is_ordered_mode: bool,
+    ) -> Result<(), RespError> {
         let (mut waiting, mut load) = (VecDeque::new(), SendWindow::default());
         let guarded = if mutant!(self.io, import_pipelines_stream) { &[] } else { appends };
         let mut serial = SerialStreams::new(guarded, self.versions);
@@ -244,7 +294,8 @@ impl<'a> ImportWriter<'a> {
             if load.is_half_empty() {
                 while let Some((_, (append, failure))) = unsent.next_if(|(_, (append, _))| {
                     let keeps_order = || {
-                        let is_free = waiting.is_empty()
+                        let is_free = is_ordered_mode
+                            || waiting.is_empty()
                             || writing == append.partition(partitions)
                             || versions.has_existing_version(append, &streams);
                         is_free && !has_refusal && held_up.is_empty()
@@ -296,7 +347,6 @@ impl<'a> ImportWriter<'a> {
             };
             serial.set_next(append, turn.after(failure.as_ref()));
         }
-        self.peer = Some(peer);
         Ok(())
     }
 

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use sierradb_protocol::command::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode as Asked,
-    SkipMe,
+    SkipMe, Switch,
 };
 use sierradb_protocol::{Refusal, Value};
 
 use crate::base::clients::ClientSelector;
 use crate::serve::handler::Caller;
 use crate::serve::session::Reply;
-use crate::serve::session::state::ReplyMode;
+use crate::serve::session::state::{AppendOrder, ReplyMode};
 
 pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -47,6 +47,14 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
         }
         ClientCommand::Help => Reply::Help("CLIENT"),
     }
+}
+
+pub(crate) fn set_ordered(caller: &mut Caller<'_>, switch: Switch) -> Reply {
+    caller.state.append_order = match switch {
+        Switch::On => AppendOrder::On,
+        Switch::Off => AppendOrder::Off,
+    };
+    Reply::OK
 }
 
 fn list(caller: &Caller<'_>, list: ClientList) -> Reply {

@@ -43,6 +43,10 @@ pub(crate) enum Target {
 }
 
 impl Target {
+    pub(crate) fn is_append(&self) -> bool {
+        matches!(self, Self::Append(..) | Self::StrictAppend(..) | Self::Transaction(_, Some(_)))
+    }
+
     /// Returns the kind of access, which determines the requests that may run concurrently.
     pub(crate) fn data_access(&self) -> DataAccess {
         match self {
@@ -135,6 +139,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
         AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
         AnyCommand::AclShare(_) => acl::run_share(caller),
+        AnyCommand::ClientOrdered(it) => Work::Done(client::set_ordered(caller, it.switch)),
         AnyCommand::CheckedHello(it) => {
             system::hello(caller, &it.hello, Some(it.database_id), false)
         }

@@ -28,7 +28,7 @@ use crate::serve::memory::requests::refuse_oversized;
 use crate::serve::pubsub::push_format::pubsub_dialect;
 use crate::serve::session::reply_queue::{DataAccess, ReplyQueue, RequestInfo, Work};
 use crate::serve::session::request_log::{self, RequestLogger};
-use crate::serve::session::state::{ReplyMode, SessionState};
+use crate::serve::session::state::{AppendOrder, ReplyMode, SessionState};
 use crate::serve::session::{PendingSubscription, Reply, ReplyFormat};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
@@ -220,11 +220,19 @@ impl Session {
             }
             _ => handler::resolve_target(&self.shared, &command),
         };
-        if self.replies.can_start(target.data_access()) {
+        if self.can_start(&target) {
             self.start_request(command, target, now);
         } else {
             self.waiting = Some(WaitingRequest { command, target });
         }
+    }
+
+    fn can_start(&self, target: &Target) -> bool {
+        self.replies.can_start(target.data_access())
+            && (self.state.append_order != AppendOrder::On
+                || !target.is_append()
+                || self.replies.has_only_planned_appends()
+                || mutant!(self.shared.io, ordered_append_starts_early))
     }
 
     fn queue_for_exec(&mut self, command: AnyCommand, now: Mono) {
@@ -365,11 +373,8 @@ impl Session {
     /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
     /// whether either happened.
     fn resume_waiting(&mut self, now: Mono) -> bool {
-        let order = &self.replies;
-        let Some(waiting) = self.waiting.take_if(|it| order.can_start(it.target.data_access()))
-        else {
-            return false;
-        };
+        let can_start = self.waiting.as_ref().is_some_and(|it| self.can_start(&it.target));
+        let Some(waiting) = self.waiting.take_if(|_| can_start) else { return false };
         let is_outdated = self.shared.users.generation() != self.state.generation
             && !mutant!(self.shared.io, waiting_request_unchecked);
         match is_outdated.then(|| self.check_allowed(&waiting.command)).flatten() {
@@ -380,12 +385,15 @@ impl Session {
     }
 
     /// Starts a request that does not conflict with those in flight.
-    fn start_request(&mut self, command: AnyCommand, target: Target, now: Mono) {
+    fn start_request(&mut self, command: AnyCommand, mut target: Target, now: Mono) {
         #[cfg(feature = "recompute")]
         self.shared.io.recompute(|_| {
             self.state.check_invariants(&self.shared, &command);
             self.replies.check_invariants();
         });
+        if self.state.append_order == AppendOrder::Stopped && target.is_append() {
+            target = Target::Refused(Refusal::EarlierError);
+        }
         let profile = Profile::of(&command);
         if let Some(auth) = profile.login
             && let Some(hashed) = self.shared.users.prepare_login(&self.client, auth)
@@ -476,6 +484,11 @@ impl Session {
         while let Some((ticket, mut reply)) = due {
             let RequestInfo { command, started, dialect, is_muted, may_block, stream_id } = ticket;
             let outcome = RequestOutcome { command, started, status: reply.status() };
+            if self.state.append_order == AppendOrder::On
+                && !matches!(outcome.status, RequestStatus::Succeeded)
+            {
+                self.state.append_order = AppendOrder::Stopped;
+            }
             self.record_metrics(&mut tally, outcome, &reply);
             if let Some(journal) = &mut self.request_log {
                 journal.record_reply(&reply, dialect, now);

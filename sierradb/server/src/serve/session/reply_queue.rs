@@ -115,6 +115,8 @@ pub(crate) struct ReplyQueue {
     pub(super) held_bytes: usize,
     /// Event bytes read since the connection task last yielded.
     turn_bytes: usize,
+    /// The slots from this number on hold appends that were planned as soon as they started.
+    planned_from: u64,
 }
 
 impl ReplyQueue {
@@ -129,6 +131,11 @@ impl ReplyQueue {
     /// Whether the reply of the slot with this number has left the queue.
     pub(crate) fn is_answered(&self, number: u64) -> bool {
         number < self.first
+    }
+
+    /// Whether every unanswered request is an append that has its position, and can fail only through the disk.
+    pub(crate) fn has_only_planned_appends(&self) -> bool {
+        self.first >= self.planned_from
     }
 
     pub(crate) fn append_bytes(&self) -> usize {
@@ -167,6 +174,9 @@ impl ReplyQueue {
 
     pub(crate) fn push(&mut self, info: RequestInfo, work: Work) {
         let number = self.next_slot_number();
+        if !matches!(&work, Work::Append { pending, .. } if pending.is_planned()) {
+            self.planned_from = number + 1;
+        }
         match &work {
             Work::Done(reply) => {
                 self.held_bytes += reply.held_bytes();

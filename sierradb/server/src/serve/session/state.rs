@@ -19,6 +19,16 @@ pub(crate) enum ReplyMode {
     SkipNext,
 }
 
+/// The mode that `CLIENT ORDERED` sets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppendOrder {
+    Off,
+    /// An append starts only once each earlier request is answered, or is an append that has its position.
+    On,
+    /// A request has failed in the mode `On`, so appends are refused.
+    Stopped,
+}
+
 pub(crate) struct SessionState {
     /// The RESP dialect of replies and push frames.
     pub(crate) dialect: Dialect,
@@ -28,6 +38,7 @@ pub(crate) struct SessionState {
     /// If the table's generation differs, `user` may be outdated.
     pub(crate) generation: u64,
     pub(crate) replies: ReplyMode,
+    pub(crate) append_order: AppendOrder,
     pub(crate) multi: Option<Box<Multi>>,
     /// The reader for this connection after `READONLY` in a cluster.
     pub(crate) local_reader: Option<Arc<ReadContext>>,
@@ -41,6 +52,7 @@ impl SessionState {
             generation: shared.users.generation(),
             user: shared.users.anonymous_user(),
             replies: ReplyMode::On,
+            append_order: AppendOrder::Off,
             multi: None,
             local_reader: None,
         }

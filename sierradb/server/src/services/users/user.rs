@@ -12,9 +12,12 @@ use crate::base::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_U
 
 mod no_op_rules;
 
-/// The subcommands of `EBACKUP` that 0.7.0 lacks, by their names in rules.
-const BACKUP_REPORTS: [(&str, (&str, &str)); 2] =
-    [("ebackup|done", ("EBACKUP", "DONE")), ("ebackup|forget", ("EBACKUP", "FORGET"))];
+/// The subcommands that 0.7.0 lacks, except `EGROUP SKIP`, by their names in rules.
+const NEW_SUBCOMMANDS: [(&str, (&str, &str)); 3] = [
+    ("client|ordered", ("CLIENT", "ORDERED")),
+    ("ebackup|done", ("EBACKUP", "DONE")),
+    ("ebackup|forget", ("EBACKUP", "FORGET")),
+];
 
 /// Redis categories that have no commands in SierraDB. They are accepted because ACLs written for Redis often revoke
 /// them.
@@ -376,14 +379,14 @@ impl User {
         // is mentioned only if a rule has separated the two.
         let (seek, skip) = (("EGROUP", "SEEK"), ("EGROUP", "SKIP"));
         let commands = self.commands.iter().filter(|it| **it != skip);
-        let commands = commands.filter(|it| BACKUP_REPORTS.iter().all(|(_, key)| key != *it));
+        let commands = commands.filter(|it| NEW_SUBCOMMANDS.iter().all(|(_, key)| key != *it));
         words.extend(commands.map(|(parent, name)| format!("+{parent}|{name}")));
         if self.commands.contains(&seek) != self.commands.contains(&skip) {
             words.push("skip-differs".to_owned());
         }
         // No command of 0.7.0 follows the same rules as these, so each is mentioned only if a rule that names it, which
         // 0.7.0 refuses, has changed the outcome.
-        for (name, key) in BACKUP_REPORTS {
+        for (name, key) in NEW_SUBCOMMANDS {
             let mut without = BTreeSet::new();
             let mut others = self.command_rules.iter().filter(|rule| rule.get(1..) != Some(name));
             if others.try_for_each(|rule| apply_command_rule(&mut without, rule)).is_ok()

@@ -253,13 +253,28 @@ fn a_compressed_file_is_checked_first_and_a_pipe_reports_that_events_may_be_wron
 #[test]
 fn an_ordered_import_stops_at_a_repeated_id_or_warns_in_both_runs() {
     let file = |id| [line("orders", 0, 1), line("orders", 1, id), line("my-stream", 0, 3)].concat();
-    for (config, stored, is_reordered) in [("", "1 new", false), (SINGLE, "2 new", true)] {
+    for (config, rule, stored, is_reordered) in [
+        ("", "-client|ordered", "1 new", false),
+        (SINGLE, "+client|ordered", "1 new", false),
+        (SINGLE, "-client|ordered", "2 new", true),
+    ] {
         let server = TestServer::with(config);
+        server.resp3().ok(&format!("ACL SETUSER default {rule}"));
         let first = import_file(&server, file(1), &[]).exits(3).reports("line 2: ").reports(stored);
         for run in [first, import_file(&server, file(2), &[]).exits(0)] {
             assert_eq!(run.stderr.contains("ordered reads may differ"), is_reordered, "{run:?}");
         }
     }
+}
+
+#[test]
+fn an_ordered_import_reports_a_gap_before_it_fills_it() {
+    let (lost, kept) = (line("orders", 0, 1), line("my-stream", 0, 2));
+    let server = TestServer::start();
+    import(&server, &kept, &[]).exits(0);
+    let conflict = import_file(&server, line("other", 0, 3) + &line("my-stream", 0, 4), &[]);
+    assert!(!conflict.exits(3).stderr.contains("ordered reads may differ"));
+    import_file(&server, lost + &kept, &[]).exits(0).reports("line 2 is stored but line 1 is not");
 }
 
 #[test]
