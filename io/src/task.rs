@@ -48,6 +48,11 @@ pub trait Spawner: Send + Sync {
         false
     }
 
+    /// Returns the number of threads of the shared runtime, by which background work scales itself.
+    fn worker_count(&self) -> usize {
+        1
+    }
+
     /// Offloads the CPU-heavy `body` to a compute thread, if the runtime is single-threaded and the compute thread has
     /// spare capacity. Otherwise `body` runs on the polling thread. Dropping the returned future cancels `body`.
     fn offload(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {

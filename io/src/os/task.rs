@@ -196,6 +196,10 @@ impl Spawner for OsSpawner {
         self.slow_disk.as_ref().is_some_and(|pace| !pace.is_slow())
     }
 
+    fn worker_count(&self) -> usize {
+        self.runtime.external.as_ref().map_or(1, |runtime| runtime.metrics().num_workers())
+    }
+
     fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         // Offload CPU-bound work only from a single-threaded runtime. A multi-threaded runtime balances the load
         // itself.

@@ -46,7 +46,7 @@ pub struct SimConfig {
     pub dead_tasks: TaskCleanup,
     /// One in this many polls of a dedicated task stalls for 1 to 50 ms. 0 disables the stalls.
     pub dedicated_stall_one_in: u32,
-    /// Whether tasks that sync share a thread, as on a machine with few cores.
+    /// Whether tasks that sync share a thread, as on a machine with few cores. Otherwise it reports four workers.
     pub syncs_share_thread: bool,
     /// Whether `Io::chaos` injects yields and delays at race-prone points.
     pub chaos: Perturbation,

@@ -256,6 +256,10 @@ impl Spawner for SimSpawner {
     fn syncs_share_thread(&self) -> bool {
         self.host.config.syncs_share_thread
     }
+
+    fn worker_count(&self) -> usize {
+        if self.syncs_share_thread() { 1 } else { 4 }
+    }
 }
 
 struct SimTaskControl {

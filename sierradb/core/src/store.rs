@@ -42,7 +42,8 @@ use crate::directory::manifest::{Manifest, raise_transaction_limit};
 use crate::directory::reserve::Reserve;
 use crate::index::lookup::corruption_file;
 use crate::maintain::{
-    IndexManager, LogStatusFiles, Maintenance, Scrub, SpaceMonitor, run_compaction, run_redaction,
+    IndexManager, LogStatusFiles, Maintenance, MaintenanceSignals, Scrub, SpaceMonitor,
+    run_compaction, run_redaction,
 };
 use crate::recovery;
 use crate::recovery::open::{RecoveredBucket, RecoverySettings};
@@ -148,7 +149,8 @@ impl Store {
         let RecoveredStore { lock, max_transaction_bytes, recovery, recovered } = opened;
         let RecoverySettings { dir, manifest: settings, feed, cache, ends, .. } =
             (*recovery).clone();
-        let (stop, maintain_wake) = (Shutdown::new(), Arc::new(Notify::new()));
+        let (stop, signals) =
+            (Shutdown::new(), MaintenanceSignals::new(&io, settings.bucket_count));
         let buckets = Arc::<OpenBuckets>::default();
         let min_free_bytes = options.min_free_bytes;
         let reserve =
@@ -162,7 +164,7 @@ impl Store {
             },
             feed: feed.clone(),
             buckets: buckets.clone(),
-            maintain_wake: maintain_wake.clone(),
+            maintenance: signals.clone(),
             reserve: reserve.clone(),
             active: ActiveWriters::default(),
             stop: stop.clone(),
@@ -178,19 +180,17 @@ impl Store {
         let changed = recovery.sources_changed.clone();
         let indexes =
             IndexManager::new(io.clone(), buckets.clone(), changed, cache.clone(), min_free_bytes);
-        let maintenance = Maintenance::new(
-            io.clone(),
-            notes.clone(),
-            buckets.clone(),
-            cache.clone(),
-            maintain_wake,
-        );
         let scrub = Scrub::new(io.clone(), dir.clone(), buckets.clone());
         let wanted = recovery.space_wanted.clone();
         let space = SpaceMonitor::new(io.clone(), buckets.clone(), wanted, dir, reserve.clone());
         let mut helpers = Vec::new();
         let dedicated = |role, body| io.spawner().dedicated(TaskName { role, key: 0 }, body);
-        helpers.push(dedicated("maintain", holding_lock(&lock, maintenance.run(stop.clone()))));
+        for (wake, key) in signals.all().cloned().zip(0..) {
+            let task =
+                Maintenance::new(io.clone(), notes.clone(), buckets.clone(), cache.clone(), wake);
+            let body = holding_lock(&lock, task.run(stop.clone()));
+            helpers.push(io.spawner().dedicated(TaskName { role: "maintain", key }, body));
+        }
         helpers.push(dedicated("space", holding_lock(&lock, space.run(stop.clone()))));
         helpers.push(dedicated("index", holding_lock(&lock, indexes.clone().run(stop.clone()))));
         helpers.push(dedicated("scrub", holding_lock(&lock, scrub.clone().run(stop.clone()))));

@@ -72,8 +72,8 @@ sierradb_io::knobs! {
     /// Maximum size of the events in one unfiltered read from an older release. A single event may be larger.
     UNFILTERED_BYTES: usize = 1 << 20, least 8 << 10;
 
-    /// The number of a node's leaders that may store a small round at the same time. With the default of four buckets
-    /// on three nodes, no leader has to wait.
+    /// The number of a node's leaders that may store a small round at the same time, for every two workers. With
+    /// the default of four buckets on three nodes, no leader has to wait.
     ROUND_TURNS: usize = 2, least 1;
 
     /// A round of this many entries does not wait for a turn, because its fixed cost is small per entry.

@@ -42,7 +42,8 @@ impl ReplicaHost {
         reads: Arc<ReadRouter>,
     ) -> Arc<Self> {
         let first_holders = peers.topology().table.charter.initial_placement();
-        Arc::new(Self { cx, peers, replicas, repairs, reads, first_holders, load: Arc::default() })
+        let load = Arc::new(NodeLoad::new(cx.io.spawner().worker_count()));
+        Arc::new(Self { cx, peers, replicas, repairs, reads, first_holders, load })
     }
 
     /// Creates and deletes local replicas whenever a report arrives, until shutdown.

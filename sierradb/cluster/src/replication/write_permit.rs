@@ -26,9 +26,10 @@ pub(crate) struct NodeLoad {
     open: AtomicU64,
 }
 
-impl Default for NodeLoad {
-    fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(ROUND_TURNS.get())), open: AtomicU64::new(0) }
+impl NodeLoad {
+    pub(crate) fn new(workers: usize) -> Self {
+        let turns = ROUND_TURNS.get() * workers.div_ceil(2).max(1);
+        Self { permits: Arc::new(Semaphore::new(turns)), open: AtomicU64::new(0) }
     }
 }
 
@@ -106,7 +107,7 @@ mod tests {
 
     /// Returns four leaders of one node, of which the first two have a turn and the others wait.
     fn leaders() -> [WritePermit; 4] {
-        let node = Arc::default();
+        let node = Arc::new(NodeLoad::new(1));
         let mut all = [(); 4].map(|()| WritePermit::new(Arc::clone(&node)));
         assert_eq!(all.each_mut().map(starts), [true, true, false, false]);
         all

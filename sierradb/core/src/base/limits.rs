@@ -282,6 +282,10 @@ pub const KEPT_HEADS: usize = 1_024;
 /// segment is sealed.
 pub const MAX_ROLLED_SEGMENTS: usize = 2;
 
+/// The most threads that seal segments. Below this, there is one for every two workers. Each holds the index of one
+/// segment while it works.
+pub(crate) const MAX_SEAL_THREADS: usize = 4;
+
 /// Frames up to this size share one buffer, which is kept for readers of the log tail. A larger frame gets its own
 /// buffer, which is freed after the write.
 pub const JOINED_FRAME_BYTES: u64 = 16 << 10;

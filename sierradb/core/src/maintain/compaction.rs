@@ -305,7 +305,9 @@ impl CompactionJob<'_> {
                 break;
             }
             if !reserve.is_near() {
-                io.sleep(pause_after(io.clock().now().since(began), backlog)).await;
+                let workers = u32::try_from(io.spawner().worker_count()).unwrap_or(u32::MAX);
+                io.sleep(pause_after(io.clock().now().since(began), backlog) / workers.max(1))
+                    .await;
             }
         }
         let _pause = if compactor.had_tags {
@@ -323,8 +325,8 @@ impl CompactionJob<'_> {
     }
 }
 
-/// Returns how long to pause after a compaction step that took `step`. The pause is divided by 4 for each backlogged
-/// segment after the first.
+/// Returns how long a server with one worker pauses after a compaction step that took `step`.
+/// The pause is divided by 4 for each backlogged segment after the first.
 fn pause_after(step: Duration, backlog: usize) -> Duration {
     let divisor =
         4_u32.saturating_pow(u32::try_from(backlog.saturating_sub(1)).unwrap_or(u32::MAX));

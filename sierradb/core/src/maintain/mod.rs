@@ -1,4 +1,4 @@
-//! The background work of a store. Six tasks serve all buckets, each on its own thread.
+//! The background work of a store. Six kinds of task serve all buckets, each task on its own thread.
 //!
 //! # How it works
 //! - `sealing` ([`Maintenance`]) seals rolled segments and rebuilds corrupt index files. It also extends checkpoints
@@ -44,4 +44,4 @@ pub(crate) use indexes::IndexManager;
 pub(crate) use log_status::LogStatusFiles;
 pub(crate) use redaction::run_redaction;
 pub(crate) use scrub::Scrub;
-pub(crate) use sealing::Maintenance;
+pub(crate) use sealing::{Maintenance, MaintenanceSignals};

@@ -1,4 +1,5 @@
-//! Seals rolled segments and extends checkpoints, one bucket at a time.
+//! Seals rolled segments and extends checkpoints, one bucket at a time. With several workers, a few such tasks share
+//! the buckets, each on its own thread.
 //!
 //! Sealing occupies a core for much of a second. So while a log grows fast, one rolled segment is left unsealed, and
 //! the burst of appends is served first. That segment stays fully indexed in memory.
@@ -18,19 +19,39 @@ use super::live_secondary;
 use super::log_status::{LogStatusFiles, recheck_corruption};
 use crate::base::knobs::{SEAL_AT_ONCE_BYTES, SEAL_BURST_BYTES_PER_SECOND};
 use crate::base::limits::{
-    CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, SEAL_AT_ONCE_INDEX_BYTES,
-    SEAL_ATTEMPTS, SEAL_RETRY_INTERVAL, SEAL_RETRY_MAX, SEAL_WATCH_INTERVAL,
+    CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, MAX_SEAL_THREADS,
+    SEAL_AT_ONCE_INDEX_BYTES, SEAL_ATTEMPTS, SEAL_RETRY_INTERVAL, SEAL_RETRY_MAX,
+    SEAL_WATCH_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::seal::{SealError, oldest_rolled, rebuild_index, record_corruption, seal_next};
 use crate::cache::block_cache::BlockCache;
 use crate::index::lookup::repairs::RebuildOutcome;
 
+/// The signal that wakes each [`Maintenance`] task of a store. Bucket `b` belongs to task `b % count`.
+#[derive(Clone)]
+pub(crate) struct MaintenanceSignals(Arc<[Arc<Notify>]>);
+
+impl MaintenanceSignals {
+    pub(crate) fn new(io: &Io, bucket_count: u16) -> Self {
+        let count = io.spawner().worker_count().div_ceil(2).min(bucket_count.into());
+        Self((0..count.clamp(1, MAX_SEAL_THREADS)).map(|_| Arc::default()).collect())
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Notify>> {
+        self.0.iter()
+    }
+
+    pub(crate) fn of(&self, bucket_id: u16) -> Arc<Notify> {
+        self.0.get(usize::from(bucket_id) % self.0.len()).cloned().expect("there is a task")
+    }
+}
+
 pub(crate) struct Maintenance {
     io: Io,
     notes: Arc<LogStatusFiles>,
     open: Arc<OpenBuckets>,
-    /// The buckets that were open when `refresh_buckets` last ran.
+    /// This task's buckets that were open when `refresh_buckets` last ran.
     buckets: Vec<TrackedBucket>,
     cache: Arc<BlockCache>,
     wake: Arc<Notify>,
@@ -76,7 +97,8 @@ impl Maintenance {
     /// Drops the buckets that were closed, and adds newly opened ones.
     fn refresh_buckets(&mut self) {
         let mut before = std::mem::take(&mut self.buckets).into_iter().peekable();
-        for open in self.open.iter() {
+        let is_own = |open: &Arc<OpenBucket>| Arc::ptr_eq(&open.bucket.maintain_wake, &self.wake);
+        for open in self.open.iter().filter(is_own) {
             while before.next_if(|kept| kept.open.bucket.id < open.bucket.id).is_some() {}
             let kept = before.next_if(|kept| Arc::ptr_eq(&kept.open, &open));
             let (sealing, growth) = (SealStatus::Healthy, GrowthMeter::default());

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant, mutant_flag, site};
-use tokio::sync::Notify;
 
 use crate::append::admission::{self, Admission, AdmissionLimits};
 use crate::append::planner::{PlanStart, Planner};
@@ -18,6 +17,7 @@ use crate::bucket::writer::{ActiveWriters, Writer};
 use crate::directory::data_dir::holding_lock;
 use crate::directory::manifest::Manifest;
 use crate::directory::reserve::Reserve;
+use crate::maintain::MaintenanceSignals;
 use crate::recovery::open::{RecoveredBucket, RecoveredReplica};
 use crate::replica::{ReplicaLog, ReplicaWriter};
 
@@ -28,7 +28,7 @@ pub(super) struct BucketLauncher {
     pub(super) limits: AdmissionLimits,
     pub(super) feed: Arc<Feed>,
     pub(super) buckets: Arc<OpenBuckets>,
-    pub(super) maintain_wake: Arc<Notify>,
+    pub(super) maintenance: MaintenanceSignals,
     pub(super) reserve: Arc<Reserve>,
     pub(super) active: ActiveWriters,
     pub(super) stop: Shutdown,
@@ -58,7 +58,7 @@ impl BucketLauncher {
         let last_append_time_ns = start.last_append_time_ns;
         let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
         admission.bugs = admission::Bugs::from_io(io);
-        let (feed, wake) = (self.feed.clone(), self.maintain_wake.clone());
+        let (feed, wake) = (self.feed.clone(), self.maintenance.of(id));
         let reserve = Arc::clone(&self.reserve);
         let mut bucket =
             Bucket::new(io.clone(), segment_set, removals, feed, admission, wake, reserve);
@@ -86,7 +86,7 @@ impl BucketLauncher {
         let replica = ReplicaLog::new(files, tail, end, marks, start, members, last_append_time_ns);
         replica.follow();
         self.buckets.insert(open);
-        self.maintain_wake.notify_one();
+        bucket.maintain_wake.notify_one();
         let writer = ReplicaWriter::new(&replica, log, segment).run();
         let writer = Arc::new(io.spawner().dedicated(name("log"), holding_lock(lock, writer)));
         (BucketTasks { writer: Some(writer), log: Some(replica), ..running }, None)
