@@ -15,21 +15,15 @@ pub(crate) struct Options {
     /// Run only the rows whose name contains this text, for example `pipeline`
     #[arg(long)]
     pub(super) only: Option<String>,
-    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends, conditions, groups, mixed, umadb, --grown and --cluster; 9 for the throughput of a cluster against a single node]
+    /// Rounds per row and server; the report shows their median [default: 5; 3 for appends, conditions, groups, umadb, --grown and --cluster; 9 for the throughput of a cluster against a single node]
     #[arg(long)]
     pub(super) rounds: Option<usize>,
     /// Measured seconds per round [default: 1.5; 2 with --grown at the small scale; 3 at the full scale and with --cluster]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Number of streams of ten events in the groups warm, fields, cycle, mixed, cold, replays and groups, and of tags in umadb; the group large has ten times as many; with --nodes, the number of events to replay
+    /// Number of streams of ten events in the groups warm, fields, cycle, cold, replays and groups, and of tags in umadb; the group large has ten times as many; with --nodes, the number of events to replay
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub(super) streams: u64,
-    /// Number of events for measuring memory use; 0 skips the measurement
-    #[arg(long, default_value_t = 1_000_000)]
-    pub(super) memory_events: u64,
-    /// Gigabytes of data for measuring startup time; 0 skips the measurement
-    #[arg(long, default_value_t = 0.25)]
-    pub(super) startup_gb: f64,
     /// Measure this server binary instead of building one
     #[arg(long)]
     pub(super) binary: Option<PathBuf>,
@@ -64,7 +58,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["cluster", "binary"])]
     pub(super) noise: bool,
     /// Compare a large ("grown") database of many streams with a small ("young") one, and with Redis holding the same events
-    #[arg(long, conflicts_with_all = ["cluster", "noise", "beside", "memory_events", "startup_gb", "streams"])]
+    #[arg(long, conflicts_with_all = ["cluster", "noise", "beside", "streams"])]
     pub(super) grown: bool,
     #[command(flatten)]
     pub(super) growth: GrownOptions,

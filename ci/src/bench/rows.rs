@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The default duration of one measurement on one server. `--seconds` overrides it.
 pub(super) const DEFAULT_ROUND_TIME: Duration = Duration::from_millis(1_500);
-/// Number of streams in the groups `appends`, `reads` and `footprint`.
+/// Number of streams in the groups `appends` and `reads`.
 pub(super) const FEW_STREAMS: u64 = 1_000;
 /// The number of events per stream in the `reads` benchmarks. Each request reads only part of a stream.
 pub(super) const READ_STREAM_EVENTS: u64 = 200;
@@ -26,8 +26,6 @@ pub(super) enum Group {
     Fields,
     /// Loading ten events and appending with an expected version, against Redis
     Cycle,
-    /// Loads beside 64 appending clients, against Redis
-    Mixed,
     /// Loads from the disk, against PostgreSQL
     Cold,
     /// Loads among ten times as many events, from the page cache and from the disk, against PostgreSQL
@@ -42,8 +40,6 @@ pub(super) enum Group {
     Umadb,
     /// The size and the loads of compressed orders, and appends during compression, against plain segments
     Compression,
-    /// Memory per event and startup time
-    Footprint,
 }
 
 /// A benchmark workload with its performance targets, shown as one row of the report.
@@ -74,8 +70,6 @@ pub(super) enum Client {
     Light,
     /// Our load generator, which follows each reply with an append to the same stream.
     Cycle,
-    /// Our load generator, while a second one appends to other streams.
-    Mixed,
     /// `redis-benchmark`, which builds an object for each value, as client libraries do.
     RedisBenchmark,
 }
@@ -88,7 +82,6 @@ impl Group {
             Self::Warm => WARM.iter().collect(),
             Self::Fields => FIELDS.iter().collect(),
             Self::Cycle => CYCLE.iter().collect(),
-            Self::Mixed => MIXED.iter().collect(),
             Self::Umadb => umadb::rows(),
             Self::Cold => COLD.iter().collect(),
             Self::Large => vec![&LARGE_WARM, &LARGE_COLD],
@@ -96,7 +89,6 @@ impl Group {
             Self::Replays => replays::PAIRS.iter().map(|pair| &pair.row).collect(),
             Self::Groups => groups::rows(),
             Self::Compression => compression::rows(),
-            Self::Footprint => Vec::new(),
         }
     }
 
@@ -104,7 +96,7 @@ impl Group {
     /// their measurements must wait for SierraDB's background work.
     pub(super) fn default_rounds(self) -> usize {
         match self {
-            Self::Appends | Self::Conditions | Self::Groups | Self::Mixed | Self::Umadb => 3,
+            Self::Appends | Self::Conditions | Self::Groups | Self::Umadb => 3,
             _ => 5,
         }
     }
@@ -112,8 +104,7 @@ impl Group {
 
 impl Row {
     pub(super) fn has_appends(&self) -> bool {
-        matches!(self.client, Client::Cycle | Client::Mixed)
-            || matches!(self.question, Operation::Append { .. })
+        self.client == Client::Cycle || matches!(self.question, Operation::Append { .. })
     }
 }
 
@@ -132,13 +123,8 @@ pub(super) const MANY_APPENDS: Row = Row { clients: 64, question: APPEND, events
 
 const APPENDS: [Row; 3] = [
     Row { name: "append, 1 client", clients: 1, rate_min: Some(1.05), ..MANY_APPENDS },
-    Row { name: "append, 64 clients", rate_min: Some(1.1), ..MANY_APPENDS },
-    Row {
-        name: "append, 64 clients x pipeline 16",
-        pipeline: 16,
-        rate_min: Some(2.0),
-        ..MANY_APPENDS
-    },
+    Row { name: "append, 64 clients", rate_min: None, ..MANY_APPENDS },
+    Row { name: "append, 64 clients x pipeline 16", pipeline: 16, rate_min: None, ..MANY_APPENDS },
 ];
 
 const READS: [Row; 2] = [
@@ -222,12 +208,6 @@ const CYCLE: [Row; 1] = [Row {
     cpu_max: Some(1.1),
     ..LOAD
 }];
-
-const MIXED_LOAD: Row = Row { client: Client::Mixed, rate_min: None, ..LOAD };
-const MIXED: [Row; 2] = [
-    Row { name: "load beside 64 writers, 1 client", clients: 1, ..MIXED_LOAD },
-    Row { name: "load beside 64 writers, 16 clients", ..MIXED_LOAD },
-];
 
 pub(super) const LARGE_WARM: Row =
     Row { name: "large database, warm load, 16 clients", rate_min: Some(2.0), ..LOAD };

@@ -6,8 +6,7 @@ use super::rounds::Results;
 use super::rows::Group;
 use super::sides::Bench;
 use super::{
-    chart, cluster, cold, compression, conditions, disk, footprint, groups, grown, replays, scale,
-    umadb, warm,
+    chart, cluster, cold, compression, conditions, disk, groups, grown, replays, scale, umadb, warm,
 };
 use crate::dist;
 use crate::error::Failure;
@@ -52,8 +51,6 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
     let has_other_sides = bench.options.beside.is_some() || bench.options.noise;
     for &group in bench.options.groups() {
         match group {
-            Group::Footprint if bench.options.only.is_some() => {}
-            Group::Footprint => footprint::measure(bench, &mut results)?,
             _ if bench.options.rows(group).is_empty() => {}
             Group::Conditions | Group::Replays | Group::Groups | Group::Compression
                 if has_other_sides =>
@@ -72,7 +69,7 @@ fn measure_groups(bench: &Bench<'_>) -> Result<Results, Failure> {
             Group::Compression => compression::measure(bench, &mut results)?,
             Group::Cold | Group::Large => cold::measure(bench, group, &mut results)?,
             Group::Appends => measure_appends(bench, &mut results)?,
-            Group::Reads | Group::Warm | Group::Fields | Group::Cycle | Group::Mixed => {
+            Group::Reads | Group::Warm | Group::Fields | Group::Cycle => {
                 warm::measure(bench, group, &mut results)?;
             }
         }

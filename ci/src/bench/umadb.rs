@@ -49,7 +49,7 @@ const READS: [(Row, Workload); 6] = [
     (Row { name: "read 10 events by tag, 16 clients", rate_min: None, ..LOAD }, Workload::Tag),
     (Row { name: "read the log, per 1000 events", ..REPLAY }, Workload::Replay(Reader::Plain)),
     (
-        Row { name: "read the log in order, per 1000 events", rate_min: None, ..REPLAY },
+        Row { name: "read the log in order, per 1000 events", rate_min: Some(1.3), ..REPLAY },
         Workload::Replay(Reader::Ordered),
     ),
 ];

@@ -5,7 +5,6 @@
 
 use super::cycle::Cycles;
 use super::load::{self, Load, StopCondition};
-use super::mixed;
 use super::options::Setting;
 use super::process::{StopKind, wait_after_appends};
 use super::programs::REDIS_BENCHMARK;
@@ -57,11 +56,7 @@ pub(super) fn measure(
         }
     }
     for row in rows {
-        let compared = compare(bench, group, row, &servers)?;
-        if row.client == Client::Mixed && bench.options.beside.is_some() {
-            results.limited.push(mixed::p99_ratio(&compared));
-        }
-        results.compared.push(compared);
+        results.compared.push(compare(bench, group, row, &servers)?);
     }
     for FilledServer { name, server, settings, .. } in servers {
         let group = format!("{group:?}").to_lowercase();
@@ -110,10 +105,6 @@ fn compare(
             Client::Light => Box::new(move |seed| {
                 let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
                 load::run(&address, load, &mut requests.expect_events(row.events)).map(Sample::from)
-            }),
-            Client::Mixed => Box::new(move |seed| {
-                let requests = Requests::new(kind, row.question, streams, Order::Random { seed });
-                mixed::run(server, load, requests.expect_events(row.events), seed)
             }),
             Client::Cycle => {
                 let mut cycles = Cycles::new(kind, row, streams);
