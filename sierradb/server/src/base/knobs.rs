@@ -74,7 +74,7 @@ sierradb_io::knobs! {
 
     /// The minimum number of events for which a scan runs on another thread. For a shorter scan, switching threads
     /// would take longer than the scan itself.
-    LONG_SCAN_EVENTS: u64 = 4, least 1;
+    LONG_SCAN_EVENTS: u64 = 16, least 1;
 
     /// Maximum bytes preallocated for the reply to a scan. A longer reply grows incrementally.
     SCAN_ROOM_MAX_BYTES: usize = 256 << 10, least 256;

@@ -131,8 +131,11 @@ impl Scan {
     }
 }
 
+/// An event that is known to be uncached counts as this many, because it probably needs a read of its own.
+const UNCACHED_EVENT_WEIGHT: u64 = 4;
+
 /// Answers a stream scan from the stream cache, if this is a single-node server and all requested events are cached.
-/// Otherwise returns `Err` with an estimate of the number of events that the scan will read.
+/// Otherwise returns `Err` with an estimate of the scan's cost, in events.
 pub(crate) fn scan_from_cache(
     reader: &ReadContext,
     partition: PartitionId,
@@ -166,7 +169,7 @@ pub(crate) fn scan_from_cache(
             writer.finish(&visited, trimmed);
             if meter.is_exhausted() { Err(most) } else { Ok(bytes) }
         }
-        Immediate::Uncached(events) => Err(events),
+        Immediate::Uncached(events) => Err(events.saturating_mul(UNCACHED_EVENT_WEIGHT)),
         Immediate::Unknown => Err(most),
     }
 }

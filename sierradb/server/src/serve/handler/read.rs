@@ -171,7 +171,7 @@ fn to_read_range(caller: &Caller<'_>, range: Range, is_reversed: bool, count: u6
     }
 }
 
-/// Starts a scan that is expected to read at most `count` events. A long scan runs on another thread if other
+/// Starts a scan that is expected to cost at most `count` events. A long scan runs on another thread if other
 /// connections are scanning too.
 fn start_scan(
     caller: &Caller<'_>,

@@ -319,19 +319,20 @@ fn a_listing_by_prefix_includes_trimmed_streams_and_transfers_no_others() {
 #[test]
 fn a_listing_by_prefix_ends_its_page_after_scanning_256_mib() {
     SimCluster::run(Setup::OneReplica, async |_, mut leader, mut other| {
-        // The last event of partition 0 exceeds the limit.
+        // The last stream of partition 0 exceeds the limit.
+        append(&mut leader, "blob-a1", 0).await;
         let (key, payload) = (key(0).to_string(), "x".repeat(512 << 10));
-        let words = ["EAPPEND", "blob-1", "E", "PARTITION_KEY", &key, "PAYLOAD", &payload];
-        let large = request(&words.map(str::as_bytes));
-        for version in 0..512 {
-            leader.raw(&large).await;
-            assert_eq!(leader.reply().await.int("stream_version"), version);
+        for nth in 0..512 {
+            let stream = format!("blob-b{nth}");
+            let words = ["EAPPEND", &stream, "E", "PARTITION_KEY", &key, "PAYLOAD", &payload];
+            leader.raw(&request(&words.map(str::as_bytes))).await;
+            assert_eq!(leader.reply().await.int("stream_version"), 0);
         }
-        append(&mut leader, "blob-2", 1).await;
+        append(&mut leader, "blob-a2", 1).await;
         for client in [&mut leader, &mut other] {
             let mut cursor = "0".to_owned();
-            for stream in ["blob-1", "blob-2"] {
-                let page = client.succeed(&format!("ESTREAMS {cursor} PREFIX blob-")).await;
+            for stream in ["blob-a1", "blob-a2"] {
+                let page = client.succeed(&format!("ESTREAMS {cursor} PREFIX blob-a")).await;
                 assert_eq!(
                     Vec::from_iter(page.list("streams").iter().map(|it| it.string("stream_id"))),
                     [stream]

@@ -296,7 +296,7 @@ fn long_scans_from_several_clients_move_to_the_scan_thread_without_changing_repl
     let mut newer = process.resp3();
     let mut older = Client::connect(process.addr);
     newer.store_many(40, "EAPPEND s E METADATA m PAYLOAD payload");
-    newer.call("ESCAN s - + COUNT 15");
+    newer.call("ESCAN s - + COUNT 3");
     assert!(!threads(&process).contains(&"scans".to_owned()), "not for short ones");
 
     let scan = "ESCAN s - + COUNT 30";
