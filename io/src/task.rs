@@ -53,6 +53,10 @@ pub trait Spawner: Send + Sync {
         1
     }
 
+    /// Adds `steps` to the nice value of the calling [`Spawner::dedicated`] task's thread, so that other threads go first
+    /// when the cores are busy. Threads that it starts afterwards inherit that.
+    fn lower_priority(&self, _steps: u8) {}
+
     /// Offloads the CPU-heavy `body` to a compute thread, if the runtime is single-threaded and the compute thread has
     /// spare capacity. Otherwise `body` runs on the polling thread. Dropping the returned future cancels `body`.
     fn offload(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {

@@ -33,12 +33,13 @@ const fn members_mark(name: &'static str, seeds: u64) -> RequiredMark {
 }
 
 /// The instrumented code locations that each kind of simulation must reach.
-pub const REQUIRED_MARKS: [RequiredMark; 66] = [
+pub const REQUIRED_MARKS: [RequiredMark; 67] = [
     disk_mark("append.cold_read", 50),
     disk_mark("append.group_commit", 200),
     disk_mark("append.refused_full", 2_000),
     disk_mark("append.space_not_ready", 50),
     disk_mark("append.sync_aside", 50),
+    disk_mark("append.gathered_on_worker", 50),
     disk_mark("checkpoint.extended", 50),
     disk_mark("index.filter_dropped", 500),
     disk_mark("index.merge_failed", 200),

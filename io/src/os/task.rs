@@ -200,6 +200,14 @@ impl Spawner for OsSpawner {
         self.runtime.external.as_ref().map_or(1, |runtime| runtime.metrics().num_workers())
     }
 
+    // On other systems, the nice value belongs to the whole process.
+    #[cfg(target_os = "linux")]
+    fn lower_priority(&self, steps: u8) {
+        if let Err(error) = rustix::process::nice(steps.into()) {
+            tracing::debug!(%error, "failed to lower the priority of a thread");
+        }
+    }
+
     fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         // Offload CPU-bound work only from a single-threaded runtime. A multi-threaded runtime balances the load
         // itself.

@@ -33,6 +33,7 @@ pub(super) const BUGS: &[Mutant] = &[
     cluster_bug(5, "forwarded_without_clock", "a node ignores the clock in forwarded appends and their replies", 5),
     server_bug("timestamp_becomes_position", "the reply to a write takes a client's timestamp for the append time", 10),
     cluster_bug(5, "queued_before_cause", "a write with AFTER is queued before the order clock is raised", 60),
+    server_bug("log_merge_starts_unsorted", "a merge of the logs begins with the first event of each", 100),
     server_bug("short_search_splits", "with WHOLE, a search that runs out of work or bytes ends the batch", 30),
     server_bug("partial_span_returned", "a backward read returns a span that it has searched only partly", 30),
     cluster_bug(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 85),

@@ -44,8 +44,9 @@ pub const BATCH_WAIT: Duration = Duration::from_millis(4);
 /// A leader stops holding or awaiting a turn to store its round after this many ticks.
 pub(crate) const PERMIT_TICKS: u32 = 2;
 
-/// Maximum time for which a leader defers sending entries to a follower.
-pub const MAX_DEFERRAL: Duration = Duration::from_millis(20);
+/// Maximum time for which a leader defers sending entries to a follower. With many busy buckets, the rounds of one
+/// are tens of milliseconds apart, and a shorter time would merge none of them.
+pub const MAX_DEFERRAL: Duration = Duration::from_millis(80);
 
 /// Maximum length of the `context` field of a Raft message.
 pub const MAX_CONTEXT_BYTES: usize = 32;

@@ -419,8 +419,19 @@ pub const MAX_FINDINGS: usize = 1000;
 pub const INLINE_FILTERS: usize = 256;
 
 /// A replica that has been idle for this long writes a sync marker (a record of how far the log is synced), even if it
-/// has made fewer than `SYNCS_PER_MARKER` syncs.
-pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(10);
+/// has made fewer than `SYNCS_PER_MARKER` syncs. With many busy buckets, a shorter pause ends between any two rounds.
+pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(100);
+
+/// The nice value of the threads that seal segments and merge indexes. Beside a busy thread they get a quarter of a core.
+/// If sealing falls behind, the log waits, which frees the cores.
+pub(crate) const MAINTENANCE_NICE: u8 = 5;
+
+/// With more buckets than this for each worker, the log threads of a cluster get [`LOG_THREAD_NICE`].
+pub(crate) const MANY_BUCKETS_PER_WORKER: usize = 16;
+
+/// Dozens of log threads at the workers' priority keep interrupting them, so that rounds start while appends for them are
+/// still unread. At this nice value, nine threads weigh as much as one worker.
+pub(crate) const LOG_THREAD_NICE: u8 = 10;
 
 /// If a batch has more appends than this, the log writer yields before syncing, so that other buckets' writers on the
 /// same thread can issue their writes.

@@ -4,7 +4,8 @@
 //! no batching timer: a batch consists of the appends planned during the previous sync. Where writers share a thread
 //! with other tasks, a writer first yields a few times to let more appends arrive, and offloads the write so that the
 //! syncs of several buckets overlap. A single small append on the only active writer is synced inline, because two
-//! thread switches can take longer than the sync.
+//! thread switches can take longer than the sync. With several workers, a writer has its own thread, and lets a worker
+//! acknowledge each batch and wait for the next one to grow. A worker that has nothing else to do does not wait.
 //!
 //! Invariants:
 //! - An append is acknowledged only after its batch is synced.
@@ -35,6 +36,10 @@ pub(crate) struct Writer {
     io: Io,
     writer: LogWriter,
     active_writers: ActiveWriters,
+    /// Whether the runtime has several workers.
+    has_workers: bool,
+    /// Whether a worker has already let the next batch grow.
+    has_gathered: bool,
 }
 
 /// A batch write, often run on another thread. That thread finalizes the batch and indexes it once it is durable, so
@@ -57,7 +62,8 @@ impl Writer {
     pub(crate) fn new(bucket: Arc<Bucket>, log: OpenLog, active_writers: ActiveWriters) -> Self {
         let io = bucket.io.clone();
         let writer = LogWriter::new(Arc::clone(&bucket), log, WaitPolicy::Handles);
-        Self { bucket, io, writer, active_writers }
+        let has_workers = io.spawner().worker_count() > 1;
+        Self { bucket, io, writer, active_writers, has_workers, has_gathered: false }
     }
 
     /// Runs the write loop until the bucket is closed and all planned entries are written, or until a write fails.
@@ -94,32 +100,41 @@ impl Writer {
         self.writer.finish(self.writer.last_index()).await;
     }
 
-    /// Lets the next batch grow by yielding while appends keep arriving. Only applies if appends are concurrent and the
-    /// writer shares its thread: a larger batch costs little more to sync, and fewer syncs leave more CPU time for the
-    /// thread's other tasks.
-    async fn gather_appends(&self, at_work: &ActiveGuard) {
-        if !self.io.spawner().syncs_share_thread() {
+    /// Lets the next batch grow if appends are concurrent. A larger batch costs little more to sync, and fewer syncs leave
+    /// more CPU time for the workers.
+    async fn gather_appends(&mut self, at_work: &ActiveGuard) {
+        let shares_thread = self.io.spawner().syncs_share_thread();
+        if std::mem::take(&mut self.has_gathered) || !(shares_thread || self.has_workers) {
             return;
         }
-        let mut appends = self.bucket.admission().queued_count();
-        if at_work.is_only_writer() && appends <= SMALL_BATCH_APPENDS {
+        let appends = self.bucket.admission().queued_count();
+        if appends >= LARGE_BATCH_APPENDS.get()
+            || (at_work.is_only_writer() && appends <= SMALL_BATCH_APPENDS)
+        {
             return;
         }
-        // Each yield lets every other task run once. On an idle thread it returns immediately.
-        let begun = self.io.clock().now();
-        for _ in 0..GATHER_TURNS.get() {
-            if appends >= LARGE_BATCH_APPENDS.get()
-                || self.io.clock().now().since(begun) >= GATHER_TIME
-            {
-                return;
-            }
-            tokio::task::yield_now().await;
-            let before = appends;
-            appends = self.bucket.admission().queued_count();
-            if appends <= before {
-                return;
-            }
+        if shares_thread {
+            yield_while_batch_grows(&self.bucket, 0).await;
+        } else {
+            self.gather_on_worker(None).await;
         }
+    }
+
+    /// Lets a worker acknowledge `applied` and wait for the next batch to grow. Waking the connections from a worker is
+    /// also cheaper than from this thread.
+    async fn gather_on_worker(&self, applied: Option<AppliedBatch>) {
+        self.io.mark(site!("append.gathered_on_worker"));
+        let bucket = Arc::clone(&self.bucket);
+        let work = async move {
+            if let Some(applied) = applied {
+                bucket.acknowledge(applied);
+                tokio::task::yield_now().await;
+            }
+            // One turn of this worker can be empty while another one is still reading appends.
+            yield_while_batch_grows(&bucket, 1).await;
+        };
+        let name = TaskName { role: "gather", key: self.bucket.id.into() };
+        self.io.spawner().spawn(name, Box::pin(work)).finished().await;
     }
 
     /// Writes and commits the frames, using one batch per segment.
@@ -156,7 +171,11 @@ impl Writer {
         let StoredBatch { active, applied } =
             self.write_and_sync(batch, is_small && at_work.is_only_writer()).await?;
         self.writer.record_synced(active, count);
-        if let Some(applied) = applied {
+        let queued = || self.bucket.admission().queued_count();
+        if self.has_workers && count > SMALL_BATCH_APPENDS && queued() < LARGE_BATCH_APPENDS.get() {
+            self.gather_on_worker(applied).await;
+            self.has_gathered = queued() > SMALL_BATCH_APPENDS;
+        } else if let Some(applied) = applied {
             self.bucket.acknowledge(applied);
         }
         Ok(())
@@ -212,6 +231,24 @@ impl Writer {
     fn rollback_point(&self) -> PlanStart {
         let next_sequences = self.bucket.next_sequences();
         PlanStart { last_index: self.writer.last_index(), next_sequences, last_append_time_ns: 0 }
+    }
+}
+
+/// Yields to the other tasks of this thread until the next batch is large, or more than `empty_turns` yields in a row
+/// have added no append. On an idle thread, each yield returns immediately.
+async fn yield_while_batch_grows(bucket: &Bucket, empty_turns: usize) {
+    let (begun, mut empty) = (bucket.io.clock().now(), 0);
+    let mut appends = bucket.admission().queued_count();
+    for _ in 0..GATHER_TURNS.get() {
+        if empty > empty_turns
+            || appends >= LARGE_BATCH_APPENDS.get()
+            || bucket.io.clock().now().since(begun) >= GATHER_TIME
+        {
+            return;
+        }
+        tokio::task::yield_now().await;
+        let before = std::mem::replace(&mut appends, bucket.admission().queued_count());
+        empty = if appends > before { 0 } else { empty + 1 };
     }
 }
 

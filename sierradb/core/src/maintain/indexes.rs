@@ -11,7 +11,8 @@ use tokio::sync::futures::Notified;
 use super::retries::Retries;
 use super::{filters, live_secondary, merge, secondary};
 use crate::base::limits::{
-    DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, DEFAULT_STREAM_CACHE_BYTES, RUN_INPUTS,
+    DEFAULT_FILTER_BYTES, DEFAULT_HEAD_BYTES, DEFAULT_STREAM_CACHE_BYTES, MAINTENANCE_NICE,
+    RUN_INPUTS,
 };
 use crate::base::stats::{IndexStats, StreamCacheStats};
 use crate::bucket::open_buckets::OpenBuckets;
@@ -119,6 +120,7 @@ impl IndexManager {
     /// Opens the merged index files that exist at startup, then merges indexes, loads filters and builds secondary
     /// indexes until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: Shutdown) {
+        self.io.spawner().lower_priority(MAINTENANCE_NICE);
         for open in self.buckets.iter() {
             merge::open_existing_runs(&self, &open).await;
         }

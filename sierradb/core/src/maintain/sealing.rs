@@ -19,8 +19,8 @@ use super::live_secondary;
 use super::log_status::{LogStatusFiles, recheck_corruption};
 use crate::base::knobs::{SEAL_AT_ONCE_BYTES, SEAL_BURST_BYTES_PER_SECOND};
 use crate::base::limits::{
-    CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAX_ROLLED_SEGMENTS, MAX_SEAL_THREADS,
-    SEAL_AT_ONCE_INDEX_BYTES, SEAL_ATTEMPTS, SEAL_RETRY_INTERVAL, SEAL_RETRY_MAX,
+    CHECKPOINT_IDLE_INTERVAL, INDEX_REBUILD_PAUSE, MAINTENANCE_NICE, MAX_ROLLED_SEGMENTS,
+    MAX_SEAL_THREADS, SEAL_AT_ONCE_INDEX_BYTES, SEAL_ATTEMPTS, SEAL_RETRY_INTERVAL, SEAL_RETRY_MAX,
     SEAL_WATCH_INTERVAL,
 };
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
@@ -113,6 +113,7 @@ impl Maintenance {
 
     /// Runs maintenance when a segment rolls or grows, and when idle. At shutdown, it checkpoints every log to its end.
     pub(crate) async fn run(mut self, stop: Shutdown) {
+        self.io.spawner().lower_priority(MAINTENANCE_NICE);
         loop {
             self.refresh_buckets();
             #[cfg(feature = "recompute")]

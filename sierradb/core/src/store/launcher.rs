@@ -9,7 +9,7 @@ use crate::append::admission::{self, Admission, AdmissionLimits};
 use crate::append::planner::{PlanStart, Planner};
 use crate::append::salts::SaltGenerator;
 use crate::base::feed::Feed;
-use crate::base::limits::KEPT_HEADS;
+use crate::base::limits::{KEPT_HEADS, LOG_THREAD_NICE, MANY_BUCKETS_PER_WORKER};
 use crate::bucket::append_times::AppendTimes;
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::state::Bucket;
@@ -87,7 +87,15 @@ impl BucketLauncher {
         replica.follow();
         self.buckets.insert(open);
         bucket.maintain_wake.notify_one();
-        let writer = ReplicaWriter::new(&replica, log, segment).run();
+        let (writer, own_io) = (ReplicaWriter::new(&replica, log, segment), io.clone());
+        let has_many_logs = usize::from(self.settings.bucket_count)
+            > MANY_BUCKETS_PER_WORKER * io.spawner().worker_count();
+        let writer = async move {
+            if has_many_logs {
+                own_io.spawner().lower_priority(LOG_THREAD_NICE);
+            }
+            writer.run().await;
+        };
         let writer = Arc::new(io.spawner().dedicated(name("log"), holding_lock(lock, writer)));
         (BucketTasks { writer: Some(writer), log: Some(replica), ..running }, None)
     }

@@ -9,8 +9,8 @@ use uuid::Uuid;
 
 use crate::support::one_event;
 
-/// Returns the number of offloaded syncs after sequential appends, and the total after concurrent ones.
-fn offloaded_syncs(syncs_share_thread: bool) -> (u64, u64) {
+/// Returns the hits of `mark` after sequential appends, and the total after concurrent ones.
+fn hits(mark: &'static str, syncs_share_thread: bool) -> (u64, u64) {
     let (tell, told) = std::sync::mpsc::sync_channel(1);
     let config = SimConfig { syncs_share_thread, ..SimConfig::default() };
     run_with(1, config, move |host| async move {
@@ -20,25 +20,33 @@ fn offloaded_syncs(syncs_share_thread: bool) -> (u64, u64) {
         for number in 1..5 {
             db.append_events(one_event(key, number, 100)).await.unwrap();
         }
-        let one_by_one = host.mark_hits("append.sync_aside");
+        let one_by_one = host.mark_hits(mark);
         let together = (10..30).map(|number| db.begin_append(one_event(key, number, 100)));
         for append in together.collect::<Vec<_>>() {
             append.await.unwrap();
         }
         db.close().await;
-        tell.send((one_by_one, host.mark_hits("append.sync_aside"))).unwrap();
+        tell.send((one_by_one, host.mark_hits(mark))).unwrap();
     });
     told.recv().unwrap()
 }
 
 #[test]
 fn writer_on_a_shared_thread_syncs_inline_only_for_a_single_append() {
-    let (one_by_one, together) = offloaded_syncs(true);
+    let (one_by_one, together) = hits("append.sync_aside", true);
     assert_eq!(one_by_one, 0);
     assert!(together > 0);
 }
 
 #[test]
 fn writer_on_a_dedicated_thread_always_syncs_inline() {
-    assert_eq!(offloaded_syncs(false), (0, 0));
+    assert_eq!(hits("append.sync_aside", false), (0, 0));
+}
+
+#[test]
+fn writer_on_a_dedicated_thread_involves_a_worker_only_for_concurrent_appends() {
+    let (one_by_one, together) = hits("append.gathered_on_worker", false);
+    assert_eq!(one_by_one, 0);
+    assert!(together > 0);
+    assert_eq!(hits("append.gathered_on_worker", true), (0, 0));
 }

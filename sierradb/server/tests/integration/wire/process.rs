@@ -323,6 +323,27 @@ fn long_scans_from_several_clients_move_to_the_scan_thread_without_changing_repl
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn four_workers_get_two_sealing_threads_and_only_maintenance_has_a_lower_priority() {
+    let dir = &TestDir::new();
+    let process = Process::start(dir, &[("SIERRA_THREADS_SERVE", "4")]);
+    process.resp3().store_many(10, "EAPPEND s E");
+    let lowered = || {
+        let nice = |task: &std::path::Path| {
+            let stat = std::fs::read_to_string(task.join("stat")).ok()?;
+            Some((stat.split(['(', ')']).nth(1)?.to_owned(), stat.split(' ').nth(18)?.to_owned()))
+        };
+        let own = std::path::PathBuf::from(format!("/proc/{}", process.child.id()));
+        let tasks = std::fs::read_dir(own.join("task")).unwrap();
+        let tasks = tasks.filter_map(|it| nice(&it.unwrap().path()));
+        let usual = nice(&own).unwrap().1;
+        std::collections::BTreeSet::from_iter(tasks.filter(|it| it.1 != usual).map(|it| it.0))
+    };
+    until(|| lowered().len() >= 3);
+    assert_eq!(Vec::from_iter(lowered()), ["index-0", "maintain-0", "maintain-1"]);
+}
+
 #[test]
 fn the_peer_id_survives_a_kill() {
     let dir = &TestDir::new();
