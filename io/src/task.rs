@@ -48,7 +48,8 @@ pub trait Spawner: Send + Sync {
         false
     }
 
-    /// Returns the number of threads of the shared runtime, by which background work scales itself.
+    /// Returns the number of threads of the shared runtime, by which background work scales itself. It is 1 for the
+    /// runtime of an application, whose threads a dedicated task must not wait for.
     fn worker_count(&self) -> usize {
         1
     }

@@ -48,6 +48,13 @@ impl Io {
         Self::from_runtime(shared, options, OnPanic::EndProcess)
     }
 
+    /// Like [`Io::os_on`], for a runtime whose tasks never block and which outlives the store. Log writers then hand work
+    /// to its workers, and background work scales with their number.
+    pub fn os_on_own_runtime(runtime: Handle, options: OsOptions) -> Self {
+        let shared = Arc::new(SharedRuntime::from_own_handle(runtime));
+        Self::from_runtime(shared, options, OnPanic::EndProcess)
+    }
+
     fn from_runtime(home: Arc<SharedRuntime>, options: OsOptions, on_panic: OnPanic) -> Self {
         let disk = Arc::new(OsDisk::with_read_threads(options.read_threads));
         let clock = Arc::new(OsClock::new(Arc::clone(&home)));

@@ -86,11 +86,18 @@ fn timer_runtime() -> Runtime {
 pub(super) struct SharedRuntime {
     external: Option<Handle>,
     own: OnceLock<Runtime>,
+    /// The number of workers, unless an application's code may block them.
+    workers: Option<usize>,
 }
 
 impl SharedRuntime {
     pub(super) fn from_handle(handle: Handle) -> Self {
-        Self { external: Some(handle), own: OnceLock::new() }
+        Self { external: Some(handle), own: OnceLock::new(), workers: None }
+    }
+
+    pub(super) fn from_own_handle(handle: Handle) -> Self {
+        let workers = Some(handle.metrics().num_workers());
+        Self { external: Some(handle), own: OnceLock::new(), workers }
     }
 
     pub(super) fn handle(&self) -> &Handle {
@@ -197,7 +204,7 @@ impl Spawner for OsSpawner {
     }
 
     fn worker_count(&self) -> usize {
-        self.runtime.external.as_ref().map_or(1, |runtime| runtime.metrics().num_workers())
+        self.runtime.workers.unwrap_or(1)
     }
 
     // On other systems, the nice value belongs to the whole process.

@@ -164,6 +164,7 @@ impl Store {
             },
             feed: feed.clone(),
             buckets: buckets.clone(),
+            initial_count: recovered.len(),
             maintenance: signals.clone(),
             reserve: reserve.clone(),
             active: ActiveWriters::default(),

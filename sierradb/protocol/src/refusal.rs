@@ -360,6 +360,10 @@ pub enum Refusal {
         "an earlier request of this connection has failed, so nothing was written; send CLIENT ORDERED to append again"
     )]
     EarlierError,
+    #[error(
+        "CLIENT ORDERED needs a single server; in a cluster, wait for each append before you send one to another partition"
+    )]
+    OrderedInCluster,
 }
 
 /// The stored event whose id a request tried to reuse.
@@ -383,6 +387,7 @@ impl Refusal {
             Self::NoPasswordConfigured
             | Self::SubscriberMode { .. }
             | Self::NoClusterSupport
+            | Self::OrderedInCluster
             | Self::NoSuchClient
             | Self::TooManyClients
             | Self::NestedMulti

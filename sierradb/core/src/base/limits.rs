@@ -426,7 +426,7 @@ pub(crate) const MARKER_PAUSE: Duration = Duration::from_millis(100);
 /// If sealing falls behind, the log waits, which frees the cores.
 pub(crate) const MAINTENANCE_NICE: u8 = 5;
 
-/// With more buckets than this for each worker, the log threads of a cluster get [`LOG_THREAD_NICE`].
+/// With more replicas than this for each worker, the log threads of a node get [`LOG_THREAD_NICE`].
 pub(crate) const MANY_BUCKETS_PER_WORKER: usize = 16;
 
 /// Dozens of log threads at the workers' priority keep interrupting them, so that rounds start while appends for them are

@@ -28,6 +28,8 @@ pub(super) struct BucketLauncher {
     pub(super) limits: AdmissionLimits,
     pub(super) feed: Arc<Feed>,
     pub(super) buckets: Arc<OpenBuckets>,
+    /// The number of buckets that the store had at startup.
+    pub(super) initial_count: usize,
     pub(super) maintenance: MaintenanceSignals,
     pub(super) reserve: Arc<Reserve>,
     pub(super) active: ActiveWriters,
@@ -88,7 +90,7 @@ impl BucketLauncher {
         self.buckets.insert(open);
         bucket.maintain_wake.notify_one();
         let (writer, own_io) = (ReplicaWriter::new(&replica, log, segment), io.clone());
-        let has_many_logs = usize::from(self.settings.bucket_count)
+        let has_many_logs = self.initial_count.max(self.buckets.iter().count())
             > MANY_BUCKETS_PER_WORKER * io.spawner().worker_count();
         let writer = async move {
             if has_many_logs {

@@ -168,7 +168,7 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
         .build()
         .map_err(|error| format!("failed to start worker threads: {error}"))?;
     let options = OsOptions { read_threads: config.read_threads, syncs };
-    let io = Io::os_on(runtime.handle().clone(), options);
+    let io = Io::os_on_own_runtime(runtime.handle().clone(), options);
     #[cfg(feature = "console")]
     let mut console = flags
         .console

@@ -149,6 +149,8 @@ impl Client<'_> {
             AnyCommand::EBackupCut(_) => check_cut(pending, reply)?,
             AnyCommand::EBackupDone(it) => self.check_backup_report(it, reply)?,
             AnyCommand::EBackupForget(_) => reply.require("forget", simple_string("OK"))?,
+            AnyCommand::ClientOrdered(_)
+                if reply.require_refusal(&Refusal::OrderedInCluster).is_ok() => {}
             AnyCommand::ClientOrdered(_) => reply.require("ordered", simple_string("OK"))?,
             AnyCommand::AclShare(_) => self.check_share(pending, reply)?,
             AnyCommand::CheckedHello(it) => {

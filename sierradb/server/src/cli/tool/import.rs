@@ -260,7 +260,6 @@ async fn import(
         return Ok(());
     }
     let mut settler = ImportWriter::new(io, &args.server, peer, versions);
-    settler.may_use_ordered_mode = server.number("node_count") == Some(1);
     outcome.stored = Some(settler.stored);
     let mut told = io.clock().now();
     loop {

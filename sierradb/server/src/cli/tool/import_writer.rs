@@ -79,6 +79,15 @@ enum OpenVersion {
     EndOnly,
 }
 
+/// An attempt to store what is left of a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Round {
+    First,
+    /// The previous round met a fault of the server or the network, so some outcomes may be unknown.
+    AfterFault,
+    Later,
+}
+
 /// Stores the batches of an import, and tracks the results.
 pub(super) struct ImportWriter<'a> {
     io: &'a Io,
@@ -95,8 +104,8 @@ pub(super) struct ImportWriter<'a> {
     /// error holds up the ordered appends after it. Afterwards it does not, because each would cost a round.
     expects_duplicates: bool,
     open_version: OpenVersion,
-    /// Whether the server is a single one, and has not refused `CLIENT ORDERED`.
-    pub(super) may_use_ordered_mode: bool,
+    /// False once the server has refused `CLIENT ORDERED`.
+    may_use_ordered_mode: bool,
     pub(super) stored: StoredCounts,
     pub(super) changes: InputDeviations,
     /// The stored events that have yet to be trimmed or erased.
@@ -122,7 +131,7 @@ impl<'a> ImportWriter<'a> {
             ordered_lines: None,
             expects_duplicates: false,
             open_version: OpenVersion::End,
-            may_use_ordered_mode: false,
+            may_use_ordered_mode: true,
             stored,
             changes,
             removals,
@@ -136,12 +145,18 @@ impl<'a> ImportWriter<'a> {
         mut appends: Vec<Append>,
         tell: &(dyn Fn(&str) + Sync),
     ) -> Result<(), WriteError> {
-        let (mut idle_rounds, mut is_sorted, mut is_retry) = (0, false, false);
+        let (mut idle_rounds, mut is_sorted, mut round) = (0, false, Round::First);
         let mut progressed_at = self.io.clock().now();
         while !appends.is_empty() {
             let before = self.stored;
-            let failures = self.try_write(&appends, is_retry, tell).await;
-            is_retry = true;
+            let failures = self.try_write(&appends, round, tell).await;
+            let is_transient =
+                |it: &_| matches!(it, AppendFailure::Refused(error) if error.is_transient());
+            round = if failures.iter().flatten().any(is_transient) {
+                Round::AfterFault
+            } else {
+                Round::Later
+            };
             let left = appends.into_iter().zip(failures);
             let mut left: Vec<_> = left.filter_map(|(it, failure)| Some((it, failure?))).collect();
             self.drop_stored_events(&mut left).await;
@@ -209,11 +224,11 @@ impl<'a> ImportWriter<'a> {
     async fn try_write(
         &mut self,
         appends: &[Append],
-        is_retry: bool,
+        round: Round,
         tell: &(dyn Fn(&str) + Sync),
     ) -> Vec<Option<AppendFailure>> {
         let mut failures: Vec<_> = appends.iter().map(|_| Some(AppendFailure::NoReply)).collect();
-        if let Err(error) = self.send_round(appends, &mut failures, is_retry, tell).await {
+        if let Err(error) = self.send_round(appends, &mut failures, round, tell).await {
             // Unanswered appends may or may not have been stored. Retry them on a new connection; event ids prevent
             // duplicates.
             self.peer = None;
@@ -230,7 +245,7 @@ impl<'a> ImportWriter<'a> {
         &mut self,
         appends: &[Append],
         failures: &mut [Option<AppendFailure>],
-        is_retry: bool,
+        round: Round,
         tell: &(dyn Fn(&str) + Sync),
     ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
@@ -239,7 +254,8 @@ impl<'a> ImportWriter<'a> {
         };
         self.fetch_partition_ends(&mut peer, appends).await?;
         let streams = fetch_next_versions(&mut peer, appends).await?;
-        let may_have_gap = is_retry || self.ordered_lines.is_none();
+        let may_have_gap =
+            round == Round::AfterFault || (round == Round::First && self.ordered_lines.is_none());
         if may_have_gap
             && !self.changes.is_reordered
             && let Some(warning) = find_gap(&mut peer, appends, self.versions, &streams).await?
@@ -248,9 +264,9 @@ impl<'a> ImportWriter<'a> {
             self.changes.is_reordered = true;
         }
         let mut is_ordered_mode = self.may_use_ordered_mode
-            && !is_retry
+            && round == Round::First
             && !self.expects_duplicates
-            && suit_ordered_mode(appends, self.versions, &streams);
+            && suit_ordered_mode(appends, self.versions, &streams, peer.partitions);
         if is_ordered_mode {
             is_ordered_mode = switch_ordered_mode(&mut peer, Switch::On, tell).await?;
             self.may_use_ordered_mode = is_ordered_mode;

@@ -51,6 +51,9 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
 
 pub(crate) fn set_ordered(caller: &mut Caller<'_>, switch: Switch) -> Reply {
     caller.state.append_order = match switch {
+        Switch::On if caller.shared.database.node().is_some() => {
+            return Refusal::OrderedInCluster.into();
+        }
         Switch::On => AppendOrder::On,
         Switch::Off => AppendOrder::Off,
     };

@@ -11,6 +11,9 @@ use crate::cli::tool::import::Append;
 use crate::cli::tool::import_policy::{AppendFailure, StreamStates, VersionPolicy};
 use crate::data::resp_client::{RespClient, RespError};
 
+/// Runs of this many appends to one partition share their syncs well enough without the ordered mode.
+const LONG_RUN_APPENDS: usize = 64;
+
 const PERMISSION_HINT: &str =
     "note: an ordered import is much faster if its user has the permission +client|ordered";
 
@@ -20,12 +23,17 @@ pub(in crate::cli::tool) fn suit_ordered_mode(
     appends: &[Append],
     versions: VersionPolicy,
     streams: &StreamStates,
+    partitions: u16,
 ) -> bool {
     let is_new = |it| !versions.has_open_version(it) && !versions.has_existing_version(it, streams);
-    appends.iter().any(Append::is_ordered) && appends.iter().all(is_new)
+    let changes = appends
+        .chunk_by(|a, b| !b.is_ordered() || a.partition(partitions) == b.partition(partitions))
+        .skip(1);
+    changes.count() * LONG_RUN_APPENDS >= appends.len() && appends.iter().all(is_new)
 }
 
-/// Switches the ordered mode of the connection. Returns false if the server is too old, or the user may not.
+/// Switches the ordered mode of the connection. Returns false if the server is too old or in a cluster, or the user
+/// may not.
 pub(in crate::cli::tool) async fn switch_ordered_mode(
     peer: &mut RespClient,
     switch: Switch,

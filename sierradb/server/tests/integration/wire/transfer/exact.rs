@@ -255,8 +255,8 @@ fn an_ordered_import_stops_at_a_repeated_id_or_warns_in_both_runs() {
     let file = |id| [line("orders", 0, 1), line("orders", 1, id), line("my-stream", 0, 3)].concat();
     for (config, rule, stored, is_reordered) in [
         ("", "-client|ordered", "1 new", false),
-        (SINGLE, "+client|ordered", "1 new", false),
-        (SINGLE, "-client|ordered", "2 new", true),
+        ("", "+client|ordered", "1 new", false),
+        (SINGLE, "+client|ordered", "2 new", true),
     ] {
         let server = TestServer::with(config);
         server.resp3().ok(&format!("ACL SETUSER default {rule}"));
@@ -275,6 +275,15 @@ fn an_ordered_import_reports_a_gap_before_it_fills_it() {
     let conflict = import_file(&server, line("other", 0, 3) + &line("my-stream", 0, 4), &[]);
     assert!(!conflict.exits(3).stderr.contains("ordered reads may differ"));
     import_file(&server, lost + &kept, &[]).exits(0).reports("line 2 is stored but line 1 is not");
+}
+
+#[test]
+fn overlapping_ordered_dumps_are_no_gap() {
+    let lines = |versions: std::ops::Range<u64>| {
+        String::from_iter(versions.map(|it| line("orders", it, it)))
+    };
+    let run = import_file(&TestServer::start(), lines(0..10) + &lines(5..15) + &lines(9..20), &[]);
+    assert!(!run.exits(0).reports("20 new").stderr.contains("ordered reads may differ"));
 }
 
 #[test]
