@@ -320,23 +320,20 @@ fn a_listing_by_prefix_includes_trimmed_streams_and_transfers_no_others() {
 fn a_listing_by_prefix_ends_its_page_after_scanning_256_mib() {
     SimCluster::run(Setup::OneReplica, async |_, mut leader, mut other| {
         // The last stream of partition 0 exceeds the limit.
-        append(&mut leader, "blob-a1", 0).await;
         let (key, payload) = (key(0).to_string(), "x".repeat(512 << 10));
         for nth in 0..512 {
-            let stream = format!("blob-b{nth}");
+            let stream = format!("blob-{nth}");
             let words = ["EAPPEND", &stream, "E", "PARTITION_KEY", &key, "PAYLOAD", &payload];
             leader.raw(&request(&words.map(str::as_bytes))).await;
             assert_eq!(leader.reply().await.int("stream_version"), 0);
         }
-        append(&mut leader, "blob-a2", 1).await;
+        append(&mut leader, "blob-last", 1).await;
         for client in [&mut leader, &mut other] {
             let mut cursor = "0".to_owned();
-            for stream in ["blob-a1", "blob-a2"] {
-                let page = client.succeed(&format!("ESTREAMS {cursor} PREFIX blob-a")).await;
-                assert_eq!(
-                    Vec::from_iter(page.list("streams").iter().map(|it| it.string("stream_id"))),
-                    [stream]
-                );
+            for streams in [512, 1] {
+                let page =
+                    client.succeed(&format!("ESTREAMS {cursor} PREFIX blob- COUNT 1000")).await;
+                assert_eq!(page.list("streams").len(), streams);
                 cursor = page.string("cursor");
             }
         }
