@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -103,6 +104,8 @@ struct Observations {
     corrupted: Vec<CorruptBytes>,
     /// Files that lost a page while their node was running, with the machine and its boot number.
     lost_in_use: Vec<((usize, u64), String)>,
+    /// The pages that were made unreadable before a startup, by file and number.
+    lost_pages: BTreeSet<(PathBuf, u64)>,
     /// An earlier disk snapshot of the machine that was chosen for data loss, used to roll it back.
     copy: Option<data_loss::DiskSnapshot>,
     /// A machine whose disk was wiped or rolled back, and which the other nodes reject.

@@ -126,6 +126,16 @@ fn corrupt_segment(
         // sealed segments' headers.
         let is_sealed = !open(path);
         offset = if is_sealed { offset.max(PAGE_BYTES) } else { offset };
+        // A file with several pages, none of which is readable, stands for a failed disk, on which no node starts.
+        let pages = u64::try_from(bytes.len()).unwrap_or(0).div_ceil(PAGE_BYTES);
+        let is_lost = |page| {
+            page == offset / PAGE_BYTES
+                || observed.borrow().lost_pages.contains(&(path.clone(), page))
+        };
+        if pages > 1 && (0..pages).all(is_lost) {
+            return;
+        }
+        observed.borrow_mut().lost_pages.insert((path.clone(), offset / PAGE_BYTES));
         machine.inject(Fault::LatentSector { path: path.clone(), offset });
         observed.borrow_mut().count(if is_sealed { "lost sealed sectors" } else { "lost sectors" });
         observed.borrow_mut().has_old_bit_rot |= is_sealed;
