@@ -270,7 +270,8 @@ impl ActorEnv {
         (command, awaited): (Command, PendingReply),
     ) -> CheckResult<Option<Value>> {
         let world = &self.ctx.world;
-        let PendingReply::Append { attempt, .. } = awaited else { return Ok(None) };
+        let PendingReply::Append { attempt, partition, .. } = awaited else { return Ok(None) };
+        let acked_end = self.ctx.client_acked_end(self.number, partition);
         let reply = link.request(command.to_args()).await;
         let attempt = AppendAttempt { boot: world.disks.boot_count(), ..attempt };
         match &reply {
@@ -278,7 +279,11 @@ impl ActorEnv {
             Some(Value::Error { code: ErrorCode::NoPerm | ErrorCode::NoAuth, text }) => {
                 world.check_failure(attempt, &AppendFailure::Busy, text)?;
             }
-            Some(reply) => replies::check_reply(&self.ctx, self.number, awaited, reply)?,
+            Some(reply) => {
+                self.ctx.check_concurrent_append((self.number, partition), acked_end, || {
+                    replies::check_reply(&self.ctx, self.number, awaited, reply)
+                })?
+            }
         }
         Ok(reply)
     }

@@ -107,6 +107,27 @@ impl RunContext {
         })
     }
 
+    /// Runs `check` on the reply to an append that was sent when [`Self::client_acked_end`] was `acked_end`. The append
+    /// need not follow those that its client has had acknowledged on other connections since then.
+    ///
+    /// # Errors
+    /// Fails if `check` does.
+    pub fn check_concurrent_append(
+        &self,
+        key: (usize, u16),
+        acked_end: u64,
+        check: impl FnOnce() -> CheckResult,
+    ) -> CheckResult {
+        let newest = self.last_appends.borrow_mut().remove(&key);
+        let earlier = newest.min(acked_end.checked_sub(1));
+        self.last_appends.borrow_mut().extend(earlier.map(|it| (key, it)));
+        let checked = check();
+        let mut last = self.last_appends.borrow_mut();
+        let newest = newest.max(last.get(&key).copied());
+        last.extend(newest.map(|it| (key, it)));
+        checked
+    }
+
     /// Returns one more than the first sequence of the client's last acknowledged append to `partition`, or 0.
     pub fn client_acked_end(&self, client: usize, partition: u16) -> u64 {
         self.last_appends.borrow().get(&(client, partition)).map_or(0, |first| first + 1)

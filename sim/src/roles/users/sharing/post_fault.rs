@@ -165,7 +165,10 @@ fn check_local_users(env: &ActorEnv, upgrade: &Upgrade, lines: &[String]) -> Che
         let aside = read_file(env, *machine, &format!("{FILE}.local"));
         let is_aside = aside.as_ref().is_some_and(|text| text.contains(&start));
         let is_source = *machine == upgrade.source;
-        require((is_in_effect, is_aside) == (is_source, !is_source), "sharing", "local", || {
+        // A source that fails to save the shared users at once later keeps its old file, like any other node.
+        let may_be_unsaved = own.host.boot_count() > 1 || !own.host.fault_counts().is_empty();
+        let is_file_right = is_aside != is_source || (is_source && may_be_unsaved);
+        require(is_in_effect == is_source && is_file_right, "sharing", "local", || {
             format!(
                 "after ACL SHARE on n{}, {} has {lines:?} and has set aside {aside:?}",
                 upgrade.source + 1,
