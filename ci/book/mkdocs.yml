@@ -68,6 +68,7 @@ nav:
       - Upgrade: operate/upgrade.md
       - Troubleshooting: operate/troubleshooting.md
       - Performance: operate/performance.md
+      - Large clusters: operate/large-clusters.md
   - Reference:
       - The Store API: reference/store.md
       - Plain Redis libraries: reference/libraries.md
