@@ -12,11 +12,11 @@ use super::reply_budget::ReplyBudget;
 use crate::base::event_view::view_borrowed;
 use crate::base::knobs::{LOG_MERGE_BUCKET_EVENTS, PAGE_TURN_BYTES};
 
-/// What is left of the limits of a page.
+/// The remaining event count and the used bytes of a page, which its limits are checked against.
 pub(super) struct PageRoom {
     /// The number of events that the page may still take.
     pub(super) events: usize,
-    /// The bytes of the events that it has.
+    /// The total size of the events in the page.
     pub(super) used_bytes: usize,
 }
 
