@@ -1,7 +1,7 @@
 //! The cost of groups that no worker is reading: CPU time per append, and disk writes while nothing is appended.
 //!
-//! Each group first delivers one batch, which is acknowledged. Once the positions are saved, the server must write
-//! nothing to disk for 10 seconds.
+//! Each group first delivers one batch, which is acknowledged. Once the groups are saved and closed, the server must
+//! write nothing to disk for 10 seconds.
 
 use super::worker::{self, Worker};
 use crate::bench::load::{self, Load, StopCondition};
@@ -39,7 +39,8 @@ pub(super) fn measure(bench: &Bench<'_>, results: &mut Results) -> Result<(), Fa
         read_once(&grouped, &group)
             .map_err(|source| Failure::Load { addresses: vec![grouped.address], source })?;
     }
-    thread::sleep(SAVE_INTERVAL);
+    // One save records the positions, and the next one closes the idle groups.
+    thread::sleep(3 * SAVE_INTERVAL);
     wait_after_appends(&[&grouped.process, &plain.process])?;
     results.limited.push(idle_writes(&grouped)?);
     let until = StopCondition::after(bench.options.round_time(DEFAULT_ROUND_TIME));
