@@ -26,8 +26,15 @@ const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(250);
 /// this fraction of the time, the disk is considered fast, so occasional preemption is not mistaken for a slow disk.
 const DECAY_DIVISOR: u32 = 4;
 
-/// A slow disk counts as fast again after this many consecutive fast polls, which is a few seconds under load.
+/// A slow disk counts as fast again after this many fast polls, which is a few seconds under load.
 const RECOVERY_POLLS: u32 = 10_000;
+
+/// A slow poll undoes this many fast ones for each millisecond. It does not restart the count, because on a busy machine
+/// some polls are always preempted.
+const POLLS_PER_SLOW_MS: u32 = 10;
+
+/// How often the number of polls for a recovery doubles, so that a disk with frequent stalls does not switch every second.
+const MAX_DOUBLINGS: u32 = 6;
 
 /// Tracks whether the disk is slow, based on how long it takes to poll the tasks that call fsync.
 #[derive(Debug, Default)]
@@ -44,6 +51,8 @@ struct PollHistory {
     ended: Option<Instant>,
     /// The number of fast polls still needed before a slow disk counts as fast again.
     polls_left: u32,
+    /// How often the disk has counted as fast again, up to `MAX_DOUBLINGS`.
+    recoveries: u32,
 }
 
 impl SlowDiskDetector {
@@ -81,8 +90,13 @@ impl PollHistory {
     /// between the end of the previous poll and the end of this poll.
     fn record_poll(&mut self, passed: Duration, turn: Duration) -> bool {
         let is_slow = turn >= SLOW_POLL;
+        let needed = RECOVERY_POLLS << self.recoveries;
         if self.polls_left > 0 {
-            self.polls_left = if is_slow { RECOVERY_POLLS } else { self.polls_left - 1 };
+            let undone = turn.as_millis() * u128::from(POLLS_PER_SLOW_MS);
+            let raised = u32::try_from(undone + u128::from(self.polls_left)).unwrap_or(needed);
+            self.polls_left = if is_slow { raised.min(needed) } else { self.polls_left - 1 };
+            self.recoveries =
+                (self.recoveries + u32::from(self.polls_left == 0)).min(MAX_DOUBLINGS);
             return self.polls_left > 0;
         }
         self.slow_time = self.slow_time.saturating_sub(passed / DECAY_DIVISOR);
@@ -92,7 +106,7 @@ impl PollHistory {
         if self.slow_time < SLOW_DISK_THRESHOLD {
             return false;
         }
-        *self = Self { slow_time: Duration::ZERO, polls_left: RECOVERY_POLLS, ..*self };
+        *self = Self { slow_time: Duration::ZERO, polls_left: needed, ..*self };
         true
     }
 }
@@ -218,13 +232,17 @@ mod tests {
     }
 
     #[test]
-    fn slow_disk_flag_is_cleared_after_many_consecutive_fast_polls() {
+    fn slow_disk_flag_is_cleared_after_many_fast_polls() {
         let calm = usize::try_from(RECOVERY_POLLS).unwrap();
         let turns = |fast: usize| [vec![2 * SLOW_DISK_THRESHOLD], vec![FAST; fast]].concat();
         assert!(slow_after(&turns(calm - 1)));
         assert!(!slow_after(&turns(calm)));
-        let interrupted = [turns(calm - 1), vec![SLOW_POLL], vec![FAST; calm - 1]].concat();
-        assert!(slow_after(&interrupted), "a slow turn begins the count again");
+        let mixed =
+            |fast| [turns(0), [vec![FAST; fast], vec![SLOW_POLL]].concat().repeat(calm)].concat();
+        assert!(!slow_after(&mixed(100)), "preempted turns do not keep the disk slow");
+        assert!(slow_after(&mixed(10)));
+        assert!(slow_after(&[turns(calm), turns(2 * calm - 1)].concat()), "it takes twice as long");
+        assert!(!slow_after(&[turns(calm), turns(2 * calm)].concat()));
         let afterwards = [turns(calm), vec![SLOW_DISK_THRESHOLD / 2]].concat();
         assert!(!slow_after(&afterwards), "what was is forgotten");
     }
@@ -242,8 +260,7 @@ mod tests {
         let body = Box::pin(async move {
             std::thread::sleep(2 * SLOW_DISK_THRESHOLD);
             tokio::task::yield_now().await;
-            // Allow many extra polls: on a busy machine some polls are slow, which resets the count of consecutive fast
-            // polls.
+            // Allow many extra polls: on a busy machine some polls are slow, which delays the return.
             let turns = async {
                 for _ in 0..100 * calm {
                     tokio::task::yield_now().await;
