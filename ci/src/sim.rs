@@ -37,7 +37,7 @@ pub(crate) fn run(root: &Path, seeds: &Seeds) -> Result<(), Failure> {
 /// A full run first replays the corpus, because only this build can check that its deliberate bugs still fail.
 pub(crate) fn mutants(root: &Path, mutants: &Mutants) -> Result<(), Failure> {
     if mutants.only.is_empty() {
-        shell::step(root, "cargo", &with_bugs("corpus"))?;
+        cargo(root, &corpus_command())?;
     }
     let only = mutants.only.iter().flat_map(|name| ["--only", name.as_str()]);
     let write = mutants.write.then_some("--write");
@@ -46,6 +46,10 @@ pub(crate) fn mutants(root: &Path, mutants: &Mutants) -> Result<(), Failure> {
 
 pub(crate) fn run_command(options: &[&str]) -> Vec<String> {
     command(&["run", "--release", "--package", "sim", "--", "run"], options)
+}
+
+pub(crate) fn corpus_command() -> Vec<String> {
+    with_bugs("corpus").into_iter().map(ToOwned::to_owned).collect()
 }
 
 pub(crate) fn mutant_command(options: &[&str]) -> Vec<String> {

@@ -31,6 +31,8 @@ pub(crate) fn markdown(night: &NightlyResults) -> String {
         let finding = target.finding.as_deref().unwrap_or("none");
         text.push_str(&format!("| {} | {} | {edges} | {finding} |\n", target.name, target.inputs));
     }
+    text.push_str("\n| Step | Seconds, with builds |\n|---|--:|\n");
+    text.extend(night.steps.iter().map(|step| format!("| {} | {} |\n", step.name, step.seconds)));
     let fixed = night.earlier.iter().filter(|(_, still_fails)| !still_fails);
     text.extend(fixed.map(|(it, _)| format!("\nNow passing, found on {}: {it}\n", it.commit)));
     text

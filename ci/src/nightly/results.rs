@@ -10,6 +10,7 @@ pub(crate) struct NightlyResults {
     pub(crate) minutes: u64,
     /// A sentence for each step that failed as a whole.
     pub(crate) failed_steps: Vec<String>,
+    pub(crate) steps: Vec<Step>,
     pub(crate) lanes: Vec<Lane>,
     pub(crate) bugs: Vec<Bug>,
     /// The summary of `cargo ci faults`, if it passed.
@@ -19,6 +20,15 @@ pub(crate) struct NightlyResults {
     pub(crate) targets: Vec<Target>,
     /// The failures from earlier nights, each with whether it still fails.
     pub(crate) earlier: Vec<(FailingSeed, bool)>,
+}
+
+/// A command of the search. Its output is in `<name>.log`.
+#[derive(Debug)]
+pub(crate) struct Step {
+    pub(crate) name: String,
+    /// The duration, including builds.
+    pub(crate) seconds: u64,
+    pub(crate) has_passed: bool,
 }
 
 /// The results of running many seeds in one simulator lane (kind of simulation).
@@ -90,6 +100,9 @@ impl NightlyResults {
         for Lane { name, missed, .. } in &self.lanes {
             all.extend(missed.iter().map(|mark| format!("mark missed in lane {name}: {mark}")));
         }
+        // A command that crashes halfway leaves a log that names no failure.
+        let failed = self.steps.iter().filter(|step| !step.has_passed);
+        all.extend(failed.map(|Step { name, .. }| format!("step {name} failed; see `{name}.log`")));
         all
     }
 }
@@ -202,6 +215,14 @@ mod tests {
         assert!(is_clean(killed, fuzzed));
         assert!(!is_clean("error: could not compile", fuzzed));
         assert!(!is_clean(killed, "error: could not compile"));
+    }
+
+    #[test]
+    fn night_is_not_clean_if_a_step_fails_after_good_output() {
+        let step = Step { name: "mutants".to_owned(), seconds: 1, has_passed: false };
+        let bugs = Bug::read_all("killed x after 3 seeds");
+        let night = NightlyResults { bugs, steps: vec![step], ..NightlyResults::default() };
+        assert_eq!(night.failures(), ["step mutants failed; see `mutants.log`"]);
     }
 
     #[test]

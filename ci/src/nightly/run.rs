@@ -1,6 +1,6 @@
 //! Runs the steps of the nightly search, each within its time budget.
 
-use super::results::{Bug, FailingSeed, Lane, NightlyResults, Target, read_verdict};
+use super::results::{Bug, FailingSeed, Lane, NightlyResults, Step, Target, read_verdict};
 use super::{page, report};
 use crate::error::Failure;
 use crate::{faults, fuzz, shell, sim};
@@ -8,11 +8,8 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The simulator's percentage of the time that remains after the other checks. The rest is spent on fuzzing.
+/// The simulator's percentage of the time for searches. The rest is spent on fuzzing.
 const SIMULATION_PERCENT: u64 = 80;
-/// The minimum time budget of a fuzz target. It applies when builds, or minimizing failing seeds, have used up the
-/// total time.
-const MIN_STEP_TIME: Duration = Duration::from_secs(5);
 /// The number of power cuts of real servers for each hour of the search, and its limit.
 const CUTS_PER_HOUR: u64 = 50;
 const MAX_CUTS: u64 = 200;
@@ -22,7 +19,7 @@ const FAILING: &str = "failing.json";
 /// The options of `cargo ci nightly`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Total duration in hours, such as 8 or 0.5
+    /// Duration in hours, such as 8 or 0.5. New seeds and fuzzing get at least half of it, so a slow machine takes longer
     #[arg(long, value_parser = parse_hours)]
     hours: Duration,
     /// Directory for the report, repro files, timelines and logs. Failures recorded there by earlier runs are retried
@@ -46,18 +43,13 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let commit = shell::output(root, "git", &["rev-parse", "--short=12", "HEAD"])?;
     let commit = commit.trim().to_owned();
     let (out, place) = (root.join(&options.out), options.out.join(&commit));
-    let search = Search { root, out: out.join(&commit), place, commit };
+    let mut search = Search { root, out: out.join(&commit), place, commit, steps: Vec::new() };
     std::fs::create_dir_all(&search.out).map_err(Failure::file(&search.out))?;
     let mut night = NightlyResults { commit: search.commit.clone(), ..NightlyResults::default() };
     night.earlier = rerun_failures(&search, &out.join(FAILING))?;
     let long = [("SIERRADB_TEST_SEARCH", "long"), ("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
-    let tests = ["test", "--workspace", "--no-fail-fast"];
-    let status = shell::logged(root, &long, "cargo", &tests, &search.out.join("tests.log"))?;
-    if !status.success() {
-        night
-            .failed_steps
-            .push("the tests failed with their long searches; see `tests.log`".to_owned());
-    }
+    search.step("tests", &long, &["test", "--workspace", "--no-fail-fast"].map(str::to_owned))?;
+    search.step("corpus", &[], &sim::corpus_command())?;
     night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
     night.failed_steps.extend(faults::check_crate(root).err().map(|it| it.to_string()));
     let cuts = (options.hours.as_secs() * CUTS_PER_HOUR / 3_600).clamp(1, MAX_CUTS);
@@ -70,10 +62,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
         Ok(summary) => night.kubernetes = Some(summary.to_owned()),
         Err(reason) => night.failed_steps.push(format!("Kubernetes (`kubernetes.log`): {reason}")),
     }
-    let left = options.hours.saturating_sub(start.elapsed());
-    let minutes = (left.as_secs() * SIMULATION_PERCENT / 100 / 60).max(1).to_string();
-    let place = search.place.to_string_lossy();
-    let command = sim::run_command(&["--minutes", &minutes, "--json", "--out", &place]);
+    let (minutes, seconds) = search_times(options.hours, start.elapsed(), targets.len());
+    let place = search.place.to_string_lossy().into_owned();
+    let command = sim::run_command(&["--minutes", &minutes.to_string(), "--json", "--out", &place]);
     night.lanes = Lane::read_all(&search.step("sim", &[], &command)?, &search.commit);
     for name in sim::LANES {
         if !night.lanes.iter().any(|lane| lane.name == name) {
@@ -82,13 +73,12 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     }
     // Save the failing seeds now, so that they are not lost if a later step fails or times out.
     write(&out.join(FAILING), &serialize_failures(&night))?;
-    for (name, rest) in targets.iter().zip((1..=targets.len()).rev()) {
-        let end = options.hours.saturating_sub(start.elapsed());
-        let budget = (end / u32::try_from(rest).unwrap_or(1)).max(MIN_STEP_TIME);
-        let command = fuzz::command(root, name, budget.as_secs())?;
+    for name in &targets {
+        let command = fuzz::command(root, name, seconds)?;
         let log = search.step(&format!("fuzz-{name}"), &fuzz::ENVIRONMENT, &command)?;
         night.targets.push(Target::read(name, &log));
     }
+    night.steps = std::mem::take(&mut search.steps);
     night.minutes = start.elapsed().as_secs() / 60;
     write(&search.out.join("report.md"), &report::markdown(&night))?;
     write(&search.out.join("report.html"), &page::html(&night))?;
@@ -97,29 +87,51 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     if night.is_clean() { Ok(()) } else { Err(Failure::Night) }
 }
 
-/// The directories and commit of one nightly search.
+/// Returns the minutes for new seeds and the seconds for each fuzz target, once the other checks have taken `elapsed`.
+fn search_times(total: Duration, elapsed: Duration, targets: usize) -> (u64, u64) {
+    let seconds = total.saturating_sub(elapsed).max(total / 2).as_secs();
+    let simulated = seconds * SIMULATION_PERCENT / 100;
+    // libFuzzer takes a time of 0 as no limit.
+    ((simulated / 60).max(1), ((seconds - simulated) / targets.max(1) as u64).max(1))
+}
+
+/// The directories, commit and finished steps of one nightly search.
 struct Search<'a> {
     root: &'a Path,
     out: PathBuf,
     /// `out` relative to the workspace root, as it appears in the report's commands.
     place: PathBuf,
     commit: String,
+    steps: Vec<Step>,
 }
 
 impl Search<'_> {
-    /// Runs `cargo`, saves its output to a log and returns that output. The exit status is ignored, so callers must
-    /// parse the log.
+    /// Runs a step that must succeed, records it for the report, and returns its output.
     fn step(
-        &self,
+        &mut self,
         name: &str,
         environment: &[(&str, &str)],
         arguments: &[String],
     ) -> Result<String, Failure> {
+        let start = Instant::now();
+        let (has_passed, output) = self.cargo(name, environment, arguments)?;
+        let (name, seconds) = (name.to_owned(), start.elapsed().as_secs());
+        self.steps.push(Step { name, seconds, has_passed });
+        Ok(output)
+    }
+
+    /// Runs `cargo` and saves its output to a log. Returns whether it succeeded, and that output.
+    fn cargo(
+        &self,
+        name: &str,
+        environment: &[(&str, &str)],
+        arguments: &[String],
+    ) -> Result<(bool, String), Failure> {
         let log = self.out.join(format!("{name}.log"));
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        shell::logged(self.root, environment, "cargo", &arguments, &log)?;
+        let status = shell::logged(self.root, environment, "cargo", &arguments, &log)?;
         let bytes = std::fs::read(&log).map_err(Failure::file(&log))?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok((status.success(), String::from_utf8_lossy(&bytes).into_owned()))
     }
 }
 
@@ -135,11 +147,11 @@ fn rerun_failures(search: &Search<'_>, path: &Path) -> Result<Vec<(FailingSeed, 
         if !arguments.iter().any(|it| it == "--release") {
             arguments.insert(1.min(arguments.len()), "--release".to_owned());
         }
-        let output =
-            search.step(&format!("earlier-{}-{}", failing.lane, failing.seed), &[], &arguments)?;
+        let name = format!("earlier-{}-{}", failing.lane, failing.seed);
+        let (has_passed, output) = search.cargo(&name, &[], &arguments)?;
         let fails = ["FAIL", "replay   reproduced", "replay   something else"];
-        let still_fails = output.lines().any(|line| fails.iter().any(|it| line.starts_with(it)));
-        tried.push((failing, still_fails));
+        let is_failure = |line: &str| fails.iter().any(|it| line.starts_with(it));
+        tried.push((failing, !has_passed || output.lines().any(is_failure)));
     }
     Ok(tried)
 }
@@ -173,6 +185,15 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    #[test]
+    fn searches_get_half_of_the_time_however_long_the_other_checks_take() {
+        let hours = |hours: u64| Duration::from_secs(hours * 3_600);
+        assert_eq!(super::search_times(hours(4), hours(1), 20), (144, 108));
+        assert_eq!(super::search_times(hours(2), hours(3), 20), (48, 36));
+    }
+
     #[test]
     fn nightly_workflow_caches_failing_seeds_even_if_the_job_fails() {
         let workflow = include_str!("../../../.github/workflows/nightly.yml");
