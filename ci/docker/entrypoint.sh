@@ -9,6 +9,12 @@ if [ "$*" = serve ] && [ -d /app/data/buckets ] && { [ -z "${SIERRA_DIR:-}" ] ||
     set -- serve --dir "$dir"
 fi
 if [ "$(id -u)" = 0 ]; then
+    previous=
+    for argument; do
+        case $previous in --dir | -d) dir=$argument ;; esac
+        case $argument in --dir=*) dir=${argument#--dir=} ;; esac
+        previous=$argument
+    done
     mkdir -p "$dir"
     # A link in the folder may lead to any file, so it is never followed. The folder itself may be a link.
     find "$dir/" ! -user sierradb -exec chown -h sierradb:sierradb {} +

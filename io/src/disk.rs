@@ -308,6 +308,12 @@ fn display_cause(op: DiskOp, kind: DiskErrorKind, errno: Option<i32>) -> String 
             "this file system cannot sync directories (os error {n}), so a power loss could lose new files; use a directory \
              on a local file system such as ext4 or XFS"
         ),
+        (DiskErrorKind::ReadOnly, Some(n)) if matches!(op, DiskOp::Lock | DiskOp::CreateDir) => {
+            format!(
+                "{kind} (os error {n}); check that this user may write to the directory, and that its disk is not mounted \
+                 read-only"
+            )
+        }
         // Use the system's message, such as "Not a directory", because `Other` only prints "failed".
         (DiskErrorKind::Other, Some(n)) => std::io::Error::from_raw_os_error(n).to_string(),
         (_, Some(n)) => format!("{kind} (os error {n})"),
@@ -411,5 +417,6 @@ mod tests {
             "lock d/LOCK: no space left (os error 28)"
         );
         assert_eq!(text(DiskErrorKind::Locked, None), "lock d/LOCK: in use by another process");
+        assert!(text(DiskErrorKind::ReadOnly, Some(13)).contains("this user may write"));
     }
 }

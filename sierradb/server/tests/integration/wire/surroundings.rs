@@ -125,7 +125,13 @@ fn docker_entrypoint_does_not_follow_symlinks_in_the_data_directory() {
         .replace("exec setpriv", "exec true")
         .replace("sierradb:sierradb", &owner.to_string())
         .replace("sierradb", &ANN.to_string());
-    for data in ["volume", "link-to-volume"] {
+    let cases = [
+        ("volume", ""),
+        ("link-to-volume", ""),
+        ("unused", "serve --dir volume"),
+        ("unused", "--dir=volume"),
+    ];
+    for (data, flags) in cases {
         let dir = &TestDir::new();
         std::fs::create_dir(dir.join("volume")).unwrap();
         ["outside", "volume/inside"].into_iter().for_each(|it| dir.write(it, ""));
@@ -133,8 +139,9 @@ fn docker_entrypoint_does_not_follow_symlinks_in_the_data_directory() {
         symlink("../outside", dir.join("volume/users.acl")).unwrap();
         // Following a dangling link makes `chown` fail, with or without root.
         symlink("../missing", dir.join("volume/dangling")).unwrap();
-        Outcome::of(Command::new("sh").args(["-c", &script]).env("SIERRA_DIR", dir.join(data)))
-            .exits(0);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, "entrypoint.sh"]).args(flags.split_whitespace());
+        Outcome::of(shell.current_dir(&**dir).env("SIERRA_DIR", dir.join(data))).exits(0);
         let owner_of = |name| dir.join(name).metadata().unwrap().uid();
         assert_eq!(["outside", "volume", "volume/inside"].map(owner_of), [own, owner, owner]);
     }
