@@ -123,7 +123,7 @@ impl Goal {
         // yet, so the message cannot name them.
         if self == Self::Settled && view.nodes.len() == 1 && view.factor > 1 && !view.is_single {
             problems.push(format!(
-                "no other node has joined node {}, so each event has only one copy: see the logs of the nodes that should join",
+                "no other node has joined node {}, so each event has only one copy: see the logs of the nodes that should join, or set replication.factor = 1 if none should",
                 view.own_id
             ));
         }

@@ -34,6 +34,7 @@ pub(super) fn collect(member: &Node, nodes: &[NodeView], buckets: &[BucketView])
         .chain(down_zone_warnings(nodes, &zones, buckets))
         .chain(exposed)
         .chain(missing_zone_warning(member, nodes, &zones))
+        .chain(single_voter_warning(charter.factor, active.clone().count(), buckets))
         .chain(few_buckets_warning(&charter, active.count()))
         .collect()
 }
@@ -123,6 +124,14 @@ fn missing_zone_warning(
     })
 }
 
+/// Returns a warning if the second of two nodes does not vote, because a third is missing.
+fn single_voter_warning(factor: u16, active: usize, buckets: &[BucketView]) -> Option<String> {
+    (factor > 2 && active == 2 && buckets.iter().any(|it| it.replicas.len() == 1)).then(|| {
+        "only one of the two nodes votes, so an acknowledged append may have only one copy: add a third node"
+            .to_owned()
+    })
+}
+
 /// Returns a warning if there are more active nodes than buckets, unless the replicas need that many nodes.
 fn few_buckets_warning(charter: &ClusterSpec, active: usize) -> Option<String> {
     let buckets = charter.bucket_count;
@@ -139,19 +148,33 @@ fn few_buckets_warning(charter: &ClusterSpec, active: usize) -> Option<String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_bucket_depends_on_a_zone_that_has_half_of_its_voters() {
-        let zone = |name: char| Zone::try_from(name.to_string()).unwrap();
-        let zones = (1..).map(NodeId).zip("aabc".chars().map(zone)).collect();
-        let bucket = |bucket, nodes: &[u32]| BucketView {
+    fn bucket(bucket: u16, nodes: &[u32]) -> BucketView {
+        BucketView {
             bucket,
             leader: None,
             applied: 0,
             replicas: nodes.iter().map(|it| (NodeId(*it), None)).collect(),
             learners: Vec::new(),
             takes_part: true,
-        };
+        }
+    }
+
+    #[test]
+    fn a_bucket_depends_on_a_zone_that_has_half_of_its_voters() {
+        let zone = |name: char| Zone::try_from(name.to_string()).unwrap();
+        let zones = (1..).map(NodeId).zip("aabc".chars().map(zone)).collect();
         let buckets = [bucket(0, &[1, 3, 4]), bucket(1, &[1, 2, 3]), bucket(2, &[1, 2, 3, 4])];
         assert_eq!(zone_dependent_buckets(&zones, &buckets), [(&zone('a'), vec![1, 2])].into());
+    }
+
+    #[test]
+    fn two_nodes_get_a_warning_unless_both_vote() {
+        let warns = |factor, voters| {
+            single_voter_warning(factor, 2, &[bucket(0, &[1, 2][..voters])]).is_some()
+        };
+        assert_eq!(
+            [warns(3, 1), warns(3, 2), warns(2, 1), warns(1, 1)],
+            [true, false, false, false]
+        );
     }
 }

@@ -129,7 +129,7 @@ impl UserSources {
         let path = self.path.with_added_extension("local");
         let old = file::read_if_present(&self.io, &path).await?;
         file::replace(&self.io, &path, old.as_deref(), text.to_owned()).await?;
-        tracing::warn!(target: "sierradb", "the shared users replace the content of {}, which was saved as {}; add any users that you still need with ACL SETUSER", self.path.display(), path.display());
+        tracing::warn!(target: "sierradb", "the shared users replace the content of {}, which was saved as {}; if ACL LIST lacks a user that you still need, add it with ACL SETUSER", self.path.display(), path.display());
         Ok(())
     }
 }
