@@ -5,6 +5,7 @@
 //! groups are those of that moment.
 //!
 //! A moment is exact unless the backup may lack an earlier transaction, or has dropped content that was visible then.
+//! A time is also refused if the snapshots show that the append times after it are false.
 
 use std::collections::VecDeque;
 
@@ -26,6 +27,10 @@ use crate::segment::file::{ActiveSegment, FIRST_LOG_INDEX};
 use crate::segment::frame::{self, Frame};
 
 const NANOS_PER_MS: u64 = 1_000_000;
+
+/// An append time counts as false if it is more than this after a snapshot that has the transaction. Elections alone
+/// put append times ahead by a second each.
+const CLOCK_AHEAD_MS: u64 = 10_000;
 
 /// A moment up to which a restore copies the events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +69,10 @@ pub enum PointError {
          use a time instead"
     )]
     SharedTime,
+    #[error(
+        "a server's clock was ahead, so later events have append times in the future, and some may belong before that moment"
+    )]
+    ClockAhead,
 }
 
 impl RestorePoint {
@@ -87,6 +96,7 @@ pub(super) struct FoundPoint {
     pub(super) trims: Vec<TrimReplay>,
     /// Whether the backup has all transactions up to the point, whatever the clocks of the servers did.
     pub(super) is_proven: bool,
+    pub(super) last_event: Option<Position>,
 }
 
 /// The append times in a prefix of one log.
@@ -191,13 +201,16 @@ pub(super) async fn find_point(
     let is_proven = mirror.catalog.closed.is_some_and(|it| limit.time_ns <= it.time_ns)
         || scans.iter().all(|it| it.times.last_ns > limit.time_ns);
     let time_ms = limit.time_ns / NANOS_PER_MS;
+    let last_event = prefixes.iter().filter_map(|it| it.last_event).max();
     let mut refusal = if !is_proven && time_ms > last_complete_ms(mirror, &times(&scans)) {
         Some(PointError::AfterEnd)
     } else if matches!(point, RestorePoint::Position(_)) && !prefixes.iter().any(|it| it.has_limit)
     {
         Some(PointError::UnknownPosition)
-    } else if !prefixes.iter().any(|it| it.has_events) {
+    } else if last_event.is_none() {
         Some(PointError::BeforeFirstEvent)
+    } else if matches!(point, RestorePoint::TimeMs(_)) && is_misdated(mirror, &prefixes, time_ms) {
+        Some(PointError::ClockAhead)
     } else {
         prefixes.iter().any(|it| it.is_incomplete).then_some(PointError::SharedTime)
     };
@@ -219,19 +232,44 @@ pub(super) async fn find_point(
     }
     let trims: Vec<_> = prefixes.into_iter().map(|it| it.trims).collect();
     let events = trims.iter().map(|it| it.events).collect();
-    Ok(FoundPoint { moment: Moment { time_ms, events, ..newest.clone() }, trims, is_proven })
+    Ok(FoundPoint {
+        moment: Moment { time_ms, events, ..newest.clone() },
+        trims,
+        is_proven,
+        last_event,
+    })
+}
+
+/// Returns whether the first transaction after `prefixes` has a false append time, and may really be from before
+/// `time_ms`. After a clock was ahead, all append times stay ahead until the real time has caught up.
+fn is_misdated(mirror: &Mirror<'_>, prefixes: &[Prefix], time_ms: u64) -> bool {
+    let Some(next_ns) = prefixes.iter().filter_map(|it| it.next_ns).min() else { return false };
+    // The same clock can have dated snapshots, but none was taken after the last run.
+    let last_run_ms = mirror.catalog.closed.map_or(u64::MAX, |it| it.wall_ms);
+    for snapshot in mirror.catalog.snapshots() {
+        let taken_ms = snapshot.time_ms.min(last_run_ms);
+        if snapshot.events.iter().zip(prefixes).any(|(events, it)| *events > it.trims.events) {
+            return next_ns / NANOS_PER_MS > taken_ms.saturating_add(CLOCK_AHEAD_MS);
+        }
+        if taken_ms >= time_ms {
+            break;
+        }
+    }
+    false
 }
 
 /// The transactions of one log up to a position.
 #[derive(Default)]
 struct Prefix {
     trims: TrimReplay,
-    /// Whether it has a transaction that is not a note.
-    has_events: bool,
+    /// The position of its last event that is not a note.
+    last_event: Option<Position>,
     /// Whether one of its events has that position.
     has_limit: bool,
     /// Whether a transaction from before that position follows the prefix.
     is_incomplete: bool,
+    /// The append time of the transaction that follows the prefix.
+    next_ns: Option<u64>,
 }
 
 /// Reads one log frame by frame, up to the newest snapshot.
@@ -272,9 +310,14 @@ impl<'a> LogScan<'a> {
                 is_at_start &= has_feature_notes(&frame, partition_count);
                 if !is_early && !is_at_start {
                     trims.get_or_insert_with(|| self.trims.clone());
+                    prefix.next_ns.get_or_insert(time_ns);
                 }
                 prefix.is_incomplete |= is_early && trims.is_some();
-                prefix.has_events |= is_event;
+                if is_event {
+                    let sequence = sequences.end.saturating_sub(1);
+                    let last = Some(Position { time_ns, partition, sequence });
+                    prefix.last_event = prefix.last_event.max(last);
+                }
                 prefix.has_limit |= is_event
                     && (time_ns, partition) == (limit.time_ns, limit.partition)
                     && sequences.contains(&limit.sequence);

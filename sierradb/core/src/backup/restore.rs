@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use sierradb_io::{Fut, Io, mutant};
-use sierradb_protocol::{KeyRule, PartitionId};
+use sierradb_protocol::{KeyRule, PartitionId, Position};
 
 use super::copy::{CopyEnd, LogWriter};
 use super::erasure::Tombstones;
@@ -93,6 +93,8 @@ pub struct Restored {
     pub may_miss_events: bool,
     /// The append time up to which the backup is complete whatever the clocks did, in ms since 1970, if it is known.
     pub closed_ms: Option<u64>,
+    /// The position of the last restored event, after a restore with [`RestoreOptions::at`].
+    pub last_event: Option<Position>,
 }
 
 /// What a restore copies.
@@ -137,10 +139,13 @@ impl Restored {
             key_rule,
             has_users: features.contains(Feature::Users),
             user_notes: Vec::new(),
-            erasures_until_ms: newest
-                .map_or(0, |it| it.time_ms)
-                .max(closed.map_or(0, |it| it.wall_ms)),
+            // A snapshot's time stays in the future after a clock was ahead, but the closed time does not.
+            erasures_until_ms: closed
+                .map(|it| it.wall_ms)
+                .or(newest.map(|it| it.time_ms))
+                .unwrap_or(0),
             may_miss_events: false,
+            last_event: None,
             closed_ms: closed.map(|it| it.time_ns / 1_000_000),
             may_miss_erasures: false,
             has_trims: features.contains(Feature::Trim),
@@ -199,20 +204,28 @@ pub fn restore_split<'a>(
         }
         let restored = async {
             let is_committed = staging::is_committed(&io, dir).await?;
-            if !is_committed && options.at.is_some() {
-                staging::require_unused(&io, dir).await?; // before the search, which can take long
-            }
+            let created = match !is_committed && options.at.is_some() {
+                true => staging::reserve(&io, dir).await?, // before the search, which can take long
+                false => Vec::new(),
+            };
             let reads_twice = options.at.is_some()
                 || mirror.catalog.needs.removals.contains(Feature::Trim)
                 || mirror.catalog.has_unapplied();
             if let Some(objects) = mirror.objects.as_ref().filter(|_| reads_twice) {
                 objects.open_spool(dir).await;
             }
-            let (mut selection, mut may_miss_events) = (Selection { moment, trims: None }, false);
+            let mut selection = Selection { moment, trims: None };
+            let (mut may_miss_events, mut last_event) = (false, None);
             if let Some(point) = options.at {
-                let found = find_point(&mirror, &selection.moment, point, on_report).await?;
+                let found = find_point(&mirror, &selection.moment, point, on_report).await;
+                if matches!(found, Err(BackupError::Point { .. })) {
+                    for dir in &created {
+                        drop(io.disk().remove(dir).await); // it is harmless if it stays
+                    }
+                }
+                let found = found?;
                 selection = Selection { moment: found.moment, trims: Some(found.trims) };
-                may_miss_events = !found.is_proven;
+                (may_miss_events, last_event) = (!found.is_proven, found.last_event);
             }
             let restored = match is_committed {
                 true => finish_committed(&io, dir, &mirror, selection, &sizes, on_report).await?,
@@ -221,7 +234,7 @@ pub fn restore_split<'a>(
                         .await?
                 }
             };
-            Ok(Restored { may_miss_events, ..restored })
+            Ok(Restored { may_miss_events, last_event, ..restored })
         };
         let restored = restored.await.map_err(|it| resolve_error(mirror.objects.as_deref(), it))?;
         disk.report_skipped_sync(on_report);

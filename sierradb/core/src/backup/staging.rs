@@ -40,17 +40,8 @@ impl<'a> StagingDir<'a> {
         target: &'a Path,
         manifest: &Manifest,
     ) -> Result<Self, BackupError> {
-        require_unused(io, target).await?;
+        reserve(io, target).await?;
         let dir = target.join(STAGING_NAME);
-        // Make the parent directory durable even if it exists: an earlier restore may have created it and been killed
-        // before syncing.
-        if let Some(parent) = target.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            create_dirs(io, parent).await?;
-        }
-        // Create the target and staging directories with no sync in between. While the target is empty, a server could
-        // create a new database in it.
-        ensure_dir(io, target).await?;
-        ensure_dir(io, &dir).await?;
         let lock = target::lock(io, target).await?;
         require_unused(io, target).await?; // the previous holder of the lock may have filled it
         match mutant!(io, manifest_before_logs) {
@@ -88,6 +79,28 @@ impl<'a> StagingDir<'a> {
     }
 }
 
+/// Performs step 1, unless `target` is in use. Returns the directories that it has created, the innermost first.
+pub(super) async fn reserve(io: &Io, target: &Path) -> Result<Vec<PathBuf>, BackupError> {
+    require_unused(io, target).await?;
+    let (dir, mut missing) = (target.join(STAGING_NAME), Vec::new());
+    for path in dir.ancestors().filter(|it| !it.as_os_str().is_empty()) {
+        if !io.disk().list(path).await.is_err_and(|it| it.kind == DiskErrorKind::NotFound) {
+            break;
+        }
+        missing.push(path.to_owned());
+    }
+    // Make the parent directory durable even if it exists: an earlier restore may have created it and been killed
+    // before syncing.
+    if let Some(parent) = target.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        create_dirs(io, parent).await?;
+    }
+    // Create the target and staging directories with no sync in between. While the target is empty, a server could
+    // create a new database in it.
+    ensure_dir(io, target).await?;
+    ensure_dir(io, &dir).await?;
+    Ok(missing)
+}
+
 /// Whether a restore into `target` has written the real manifest but not removed its staging directory.
 pub(super) async fn is_committed(io: &Io, target: &Path) -> Result<bool, BackupError> {
     let has_staging = list_dir(io, target).await?.iter().any(|entry| entry.name == STAGING_NAME);
@@ -108,7 +121,7 @@ pub(super) async fn finish(io: &Io, target: &Path) {
 }
 
 /// Fails unless `target` is empty or holds a restore that was interrupted before it wrote the real manifest.
-pub(super) async fn require_unused(io: &Io, target: &Path) -> Result<(), BackupError> {
+async fn require_unused(io: &Io, target: &Path) -> Result<(), BackupError> {
     if let Err(OpenError::Restoring { .. }) = Manifest::load(io, target).await {
         return Ok(());
     }

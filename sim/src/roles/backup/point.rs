@@ -98,6 +98,32 @@ pub(super) fn parse_range(text: &str) -> Option<RangeInclusive<u64>> {
     Some(words.next()?.ok()?..=words.nth(1)?.ok()?)
 }
 
+/// Returns whether a restore to `point` must be refused, because a snapshot shows that the next transaction is more than
+/// ten seconds older than its append time says, and none shows that it came after the point.
+pub(super) fn is_misdated(
+    reference: &ReferenceLogs,
+    catalog: &Catalog,
+    point: RestorePoint,
+) -> bool {
+    let RestorePoint::TimeMs(time_ms) = point else { return false };
+    let cut = snapshot_at(reference, catalog, point).events;
+    let next = |((log, count), end): ((&Log, &u64), &u64)| {
+        log.frames_up_to(*end).find(|it| it.at.events > *count).map(|it| it.append_time_ns)
+    };
+    let logs = reference.logs.iter().zip(&cut).zip(catalog.logs.iter().map(|it| &it.events));
+    let Some(next_ns) = logs.filter_map(next).min() else { return false };
+    let last_run_ms = parse_numbers(&catalog.fields, "closed").and_then(|it| it.get(1).copied());
+    let taken_ms = |it: &Snapshot| it.time_ms.min(last_run_ms.unwrap_or(u64::MAX));
+    let has_next = |it: &&Snapshot| it.events.iter().zip(&cut).any(|(has, cut)| has > cut);
+    let (with, without): (Vec<_>, Vec<_>) = catalog.snapshots.iter().partition(has_next);
+    with.iter().any(|it| taken_ms(it) + 10_000 < next_ns / NANOS_PER_MILLI)
+        && without.iter().all(|it| taken_ms(it) < time_ms)
+}
+
+pub(super) fn is_refused_for_clock(output: &Output) -> bool {
+    output.failed_with(3, "clock was ahead")
+}
+
 pub(super) fn is_refused(output: &Output) -> bool {
     output.code == Some(3) && parse_range(&output.err).is_some()
 }
@@ -183,17 +209,19 @@ impl Archive {
             let is_untouched =
                 output.code.is_some() && io.disk().list(&restored.dir).await.is_err();
             self.shut_down()?;
+            let is_misdated = is_misdated(&reference, catalog, point);
             if !output.is_success() {
-                let is_right = !must_succeed
-                    && output.code == Some(3)
-                    && parse_range(&output.err).as_ref() == Some(&range)
-                    && is_untouched;
+                let has_range =
+                    output.code == Some(3) && parse_range(&output.err).as_ref() == Some(&range);
+                let is_right = is_untouched
+                    && (!must_succeed && has_range || is_misdated && is_refused_for_clock(&output));
                 output.require(is_right, "at/refused", || format!("{point:?} in {range:?}"))?;
                 outcomes[1] += 1;
                 continue;
             }
-            let is_exact =
-                may_succeed && !content.lacks_content(Some(&snapshot), &self.inherited)?;
+            let is_exact = may_succeed
+                && !is_misdated
+                && !content.lacks_content(Some(&snapshot), &self.inherited)?;
             output.require(is_exact, "at/not-refused", || format!("a refusal of {point:?}"))?;
             if let Some(count) = buckets {
                 split::check_logs(catalog, &snapshot, &restored, &reference, count)?;
@@ -208,6 +236,15 @@ impl Archive {
                 })?;
                 content.check_restored(&content, &snapshot, &restored)?;
             }
+            let events = reference.frames(&snapshot.events).filter(|it| !it.is_note);
+            let ends =
+                events.filter_map(|it| Some((it.append_time_ns, it.events.last()?.position())));
+            let advice = ends.max().map(|(time_ns, (partition, sequence))| {
+                let partition = PartitionId::new(partition);
+                format!("--after {}`", Position { time_ns, partition, sequence })
+            });
+            let has_advice = advice.as_ref().is_some_and(|it| output.out.contains(it));
+            output.require(has_advice, "at/last-event", || format!("{advice:?}"))?;
             let has_note = [&output.out, &output.err]
                 .iter()
                 .any(|it| it.contains("note: the backup is known to be complete only up to"));

@@ -163,7 +163,10 @@ impl Operator<'_> {
             // `point` checks exactly which points a backup with dropped content refuses.
             let may_refuse = self.env.spec().has_removals()
                 || snapshot.time_ms > point::last_restorable_ms(reference, catalog);
-            if at_point.is_some() && may_refuse && point::is_refused(output) {
+            let is_misdated = args.at.is_some_and(|it| point::is_misdated(reference, catalog, it));
+            if at_point.is_some() && may_refuse && point::is_refused(output)
+                || is_misdated && point::is_refused_for_clock(output)
+            {
                 return Ok(false);
             }
             let job = RestoreJob { args, target, health: &survey, catalog, snapshot };

@@ -54,7 +54,27 @@ fn every_position_between_two_snapshots_can_be_restored() {
             let restored = restored_at(&io, &dir, RestorePoint::Position(position)).await.unwrap();
             assert_eq!(restored.moment.events, [position.sequence + 1, 0]);
             assert!(!restored.may_miss_events);
+            assert_eq!(restored.last_event, Some(position));
         }
+    });
+}
+
+#[test]
+fn no_database_opens_in_the_target_of_a_restore_that_was_interrupted_in_its_search() {
+    run(16, |host| async move {
+        let (io, _database, [_, newest]) = backed_up_database(&host).await;
+        let (target, stop) = (Path::new("/new/data"), Shutdown::new());
+        let at = RestorePoint::TimeMs(newest.time_ms);
+        let options = RestoreOptions { at: Some(at), ..RestoreOptions::default() };
+        let on_report = &mut |_| stop.cancel();
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            _ = restore_with(&io, Path::new(MIRROR), target, options, on_report) => panic!(),
+        }
+        let opened = Database::open_with(io.clone(), target, super::options()).await;
+        assert!(matches!(opened, Err(OpenError::Restoring { .. })));
+        assert_eq!(restored_at(&io, "/new/data", at).await.unwrap().moment.events, [20, 0]);
     });
 }
 
@@ -87,6 +107,37 @@ fn a_moment_that_the_backup_lacks_is_refused_with_the_range_and_creates_nothing(
         let last = restored_at(&io, "/last", RestorePoint::TimeMs(expected.last_ms)).await.unwrap();
         assert_eq!(last.moment.events, [20, 0]);
     });
+}
+
+#[test]
+fn a_time_after_a_clock_was_ahead_is_refused_and_erasures_keep_their_real_time() {
+    for is_snapshot_misdated in [false, true] {
+        run(15, move |host| async move {
+            let (io, database, [_, before]) = backed_up_database(&host).await;
+            io.sleep(Duration::from_secs(1)).await;
+            run_into(&io, &database, MIRROR).await.unwrap();
+            host.clock_jump(3_600_000);
+            append(&database, 20..21).await;
+            if is_snapshot_misdated {
+                run_into(&io, &database, MIRROR).await.unwrap();
+            }
+            host.clock_jump(-3_600_000);
+            append(&database, 21..25).await;
+            io.sleep(Duration::from_secs(1)).await;
+            let time_ms = io.clock().wall().0;
+            io.sleep(Duration::from_secs(1)).await;
+            run_into(&io, &database, MIRROR).await.unwrap();
+
+            let error = restored_at(&io, "/time", RestorePoint::TimeMs(time_ms)).await.unwrap_err();
+            assert!(matches!(error, BackupError::Point { cause: PointError::ClockAhead, .. }));
+            let earlier = restored_at(&io, "/earlier", RestorePoint::TimeMs(before.time_ms)).await;
+            assert_eq!(earlier.unwrap().moment.events, [20, 0]);
+            let last = RestorePoint::Position(positions(&database).await[24]);
+            let restored = restored_at(&io, "/position", last).await.unwrap();
+            assert_eq!(restored.moment.events, [25, 0]);
+            assert!((time_ms..=io.clock().wall().0).contains(&restored.erasures_until_ms));
+        });
+    }
 }
 
 #[test]

@@ -167,9 +167,10 @@ async fn run_backup_until(
 fn advice_for_run(error: &BackupError) -> String {
     let BackupError::NoFrame { place, .. } = error else { return String::new() };
     format!(
-        "The server's log is corrupt at that position, or has been repaired since the last backup. If it is corrupt, stop \
-         the server and run `sierradb repair <data directory> --bucket {}`, which shows what a repair would lose. Once \
-         the server is repaired, back up into a new directory.",
+        "If the server's directory was replaced with an older copy or repaired since the last backup, keep this backup, and \
+         back up into a new directory. Otherwise the server's log is corrupt at that position: stop the server, run \
+         `sierradb repair <data directory> --bucket {}`, which shows what a repair would lose, and after the repair back \
+         up into a new directory.",
         place.bucket_id
     )
 }
@@ -229,6 +230,10 @@ pub async fn run_restore_on(
                 format_time(first_ms)
             );
             report_error(console, &error, &advice)
+        }
+        Err(error @ BackupError::Point { cause: PointError::ClockAhead, .. }) => {
+            let advice = "Give --at the position of the last event that you want instead.";
+            report_error(console, &error, advice)
         }
         Err(error @ BackupError::Point { cause, range }) => {
             let further = match cause {
@@ -350,6 +355,12 @@ fn print_restore_summary(
     match lost_events {
         0 => writeln!(out)?,
         lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
+    }
+    if let Some(position) = restored.last_event {
+        writeln!(
+            out,
+            "On the old database, `sierradb dump --ordered --after {position}` exports all later events."
+        )?;
     }
     match restored.closed_ms.map(format_time) {
         _ if !restored.may_miss_events => {}
