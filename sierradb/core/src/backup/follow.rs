@@ -289,12 +289,14 @@ impl<O: Origin> BackupRun<'_, O> {
             self.save_catalog().await?;
             self.set_spare_outdated(true);
             self.following.iter_mut().for_each(|it| it.heartbeat.restart(io));
+            self.require_objects(is_last).await?;
             (self.on_report)(Report::Snapshot(snapshot));
             self.report_to_origin(&cut.moment).await;
         } else if self.begun().is_some_and(|it| it.heartbeat.fire(io)) || is_last {
             // This extends the range of `restore --at`, and proves that the target is still there and still ours.
             self.set_closed(&cut);
             self.save_catalog().await?;
+            self.require_objects(is_last).await?;
             self.report_to_origin(&cut.moment).await;
         }
         if is_last {
@@ -314,6 +316,16 @@ impl<O: Origin> BackupRun<'_, O> {
             Some((log, _)) => {
                 Err(BackupError::Diverged { dir, bucket_id: log.position().bucket_id })
             }
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the objects are gone, and the origin or the user is about to be told that the backup is current.
+    async fn require_objects(&mut self, is_last: bool) -> Result<(), BackupError> {
+        let now = self.io.clock().now();
+        let is_due = is_last || self.begun().is_some_and(|it| now >= it.report.due);
+        match self.objects.as_ref().filter(|_| is_due) {
+            Some(objects) => objects.require_present().await,
             None => Ok(()),
         }
     }

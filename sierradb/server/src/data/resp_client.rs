@@ -35,7 +35,7 @@ pub(crate) enum RespError {
     #[error("{address} requires a password: use --password or set SIERRA_AUTH_PASSWORD")]
     PasswordMissing { address: String },
     #[error(
-        "{address} rejected the user name or password: the default user's password is the server's auth.password; for another user, add --user"
+        "{address} rejected the user name or password: check the password of the user that --user names. Without --user, it is the server's auth.password"
     )]
     PasswordWrong { address: String },
     #[error("failed to set up TLS with {address}: {cause}")]
@@ -54,6 +54,7 @@ impl RespError {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
             Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
+            Self::Refused { code: ErrorCode::Err, text } => text == "max number of clients reached",
             Self::Refused { code, .. } => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sierradb_io::{Precondition, mutant};
+use sierradb_io::{ObjectError, Precondition, mutant};
 
 use super::ObjectMirror;
 use super::pieces::{BUCKETS, ListName, Pieces, parse_epoch};
@@ -140,6 +140,19 @@ impl ObjectMirror {
         Ok(was_versioned
             || written.is_some_and(|it| it.is_versioned)
             || self.objects.keeps_versions(TEST_NAME).await? == Some(true))
+    }
+
+    /// Fails if somebody has deleted the backup since [`Self::prepare_backup`]. Writing the catalog does not show that,
+    /// because some stores accept `If-Match` for a missing object.
+    pub(in crate::backup) async fn require_present(&self) -> Result<(), BackupError> {
+        match self.objects.get(TEST_NAME, None).await? {
+            Some(_) => Ok(()),
+            None => Err(ObjectError(format!(
+                "objects of {} were deleted, and are copied again",
+                self.url.display()
+            ))
+            .into()),
+        }
     }
 
     /// Fails if the store accepts a precondition that the test object does not meet.

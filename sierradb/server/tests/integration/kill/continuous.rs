@@ -174,3 +174,48 @@ fn a_continuous_backup_ends_at_once_for_a_mistake_and_warns_of_a_missing_permiss
     tool.signal("INT");
     tool.tool_exits(0);
 }
+
+#[test]
+fn a_restore_and_the_dump_that_it_advises_have_each_event_once() {
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &[]);
+    server.resp3().store("EAPPEND order-1 Placed");
+    let time_ms = read_ordered(server.addr)[0].time_ms();
+    std::thread::sleep(std::time::Duration::from_millis(5));
+    server.resp3().store(&format!("EAPPEND order-1 Paid TIMESTAMP {}", time_ms - 60_000));
+    run(dir, &format!("backup backup --server {}", server.addr)).exits(0);
+    let said = run(dir, &format!("restore backup new --at {time_ms}")).exits(0).stdout;
+    assert!(said.contains(": 1 events"), "{said}");
+    let advice = said.split('`').nth(1).unwrap().strip_prefix("sierradb ").unwrap();
+    let later = run(dir, &format!("{advice} --server {}", server.addr)).exits(0).stdout;
+    assert!(later.lines().count() == 1 && later.contains("Paid"), "{later}");
+}
+
+#[test]
+fn a_continuous_backup_waits_for_a_connection_its_disk_and_a_new_password() {
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &[("SIERRA_NETWORK_MAX_CLIENTS", "2")]);
+    let (mut client, other) = (server.resp3(), server.resp3());
+    client.ok("ACL SETUSER saver on >first %R~* +ebackup +ebackup|done");
+    dir.write("password", "first");
+    let line = format!(
+        "backup mount/backup --follow --server {} --user saver --password-file password",
+        server.addr
+    );
+    let mut tool = Process::spawn(&mut command(dir, &Vec::from_iter(line.split(' '))));
+    tool.read_log_until("max number of clients");
+    drop(other);
+    tool.read_log_until("; following");
+
+    std::fs::rename(dir.join("mount"), dir.join("unmounted")).unwrap();
+    client.store("EAPPEND orders Placed PAYLOAD Margarethe");
+    tool.read_log_until("the backup is interrupted");
+    client.ok("ACL SETUSER saver resetpass >second");
+    dir.write("password", "second");
+    client.call("CLIENT KILL USER saver");
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert!(!dir.join("mount").exists());
+    std::fs::rename(dir.join("unmounted"), dir.join("mount")).unwrap();
+    tool.read_log_until("; following");
+    assert!(has_text(&dir.join("mount"), "Margarethe"));
+}

@@ -227,6 +227,22 @@ fn a_continuous_backup_outlives_an_outage_of_s3_and_yields_to_another_run() {
 }
 
 #[test]
+fn a_continuous_backup_copies_deleted_objects_again() {
+    let Some(shop) = Shop::start() else { return };
+    shop.server.resp3().store("EAPPEND orders Placed");
+    let line = format!("backup s3://backups/shop --follow --server {}", shop.server.addr);
+    let mut follower = Process::spawn(&mut tool(&shop.dir, shop.s3.port, &line));
+    follower.read_log_until("; following");
+    for key in shop.s3.pieces().into_iter().chain(["/shop/write-test".to_owned()]) {
+        shop.s3.send("DELETE", &key, b"");
+    }
+    shop.server.resp3().store("EAPPEND other Placed");
+    follower.read_log_until("were deleted");
+    follower.read_log_until("; following");
+    shop.restore(shop.s3.port).exits(0).says(": 2 events");
+}
+
+#[test]
 fn a_run_downloads_no_large_piece_before_it_is_due_and_a_restore_downloads_each_once() {
     let Some(shop) = Shop::start() else { return };
     let downloads = Arc::new(Mutex::new(Vec::new()));

@@ -94,6 +94,7 @@ async fn follow_with_retries(
     let (mut was_superseded, mut is_announced) = (false, false);
     loop {
         let (mut has_snapshot, began) = (false, io.clock().now());
+        let has_worked = newest.is_some();
         meter.restart();
         let on_report = &mut |report| match report {
             Report::Snapshot(ref moment) => {
@@ -120,11 +121,13 @@ async fn follow_with_retries(
             }
             report => meter.show(report),
         };
-        let Err(error) =
+        let attempt = async {
+            if has_worked {
+                target.require_present(io).await?;
+            }
             backup::follow(io, &mut origin, target.location(), options, stop, on_report).await
-        else {
-            return Ok(());
         };
+        let Err(error) = attempt.await else { return Ok(()) };
         // Before an attempt's first snapshot, a late write of the previous attempt can look like another run, but only once.
         let is_superseded = matches!(error, BackupError::Superseded { .. });
         if (is_superseded && (has_snapshot || was_superseded))
@@ -166,6 +169,11 @@ fn is_permanent(error: &BackupError, has_worked: bool) -> bool {
         | BackupError::Unconditional { .. }
         | BackupError::Undeleted { .. }
         | BackupError::NotClosed => true,
+        BackupError::Disk(it) | BackupError::Open(OpenError::Disk(it))
+            if it.kind == DiskErrorKind::NoSpace || it.is_stale() =>
+        {
+            false
+        }
         // A wrong password or path is a mistake in the command at first, but later it is more likely a passing change.
         BackupError::Origin(_)
         | BackupError::Disk(_)
@@ -184,7 +192,36 @@ fn is_poisoned(error: &BackupError) -> bool {
     )
 }
 
-/// Returns whether S3 has refused a request because of the keys, the bucket or the region.
+/// Returns whether a request has failed because of the keys, the bucket, the region or the endpoint.
 fn is_refusal(ObjectError(text): &ObjectError) -> bool {
-    ["400", "401", "403", "404"].iter().any(|it| text.contains(&format!("the server replied {it}")))
+    let reply = text.split_once("the server replied ").map_or("", |(_, reply)| reply);
+    let status = reply.get(..3).and_then(|it| it.parse::<u16>().ok());
+    status.is_some_and(|it| matches!(it, 400..=407 | 410..=428 | 501))
+        || reply.starts_with("with a ") // a redirect or a web page
+        || ["does not lead to this bucket", "certificate"].iter().any(|it| text.contains(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use sierradb_io::{DiskError, DiskOp};
+
+    use super::*;
+
+    #[test]
+    fn only_mistakes_in_the_command_end_a_backup_that_has_never_worked() {
+        let objects = |text: &str| BackupError::Objects(ObjectError(format!("get x: {text}")));
+        for reply in ["403 Forbidden", "405", "501", "with a redirect (301)", "with a web page"] {
+            let error = objects(&format!("the server replied {reply}"));
+            assert!(is_permanent(&error, false) && !is_permanent(&error, true), "{reply}");
+        }
+        for text in ["the server replied 429", "the server replied 503", "no reply from s3"] {
+            assert!(!is_permanent(&objects(text), false), "{text}");
+        }
+        let disk = |kind| {
+            let (op, path) = (DiskOp::Write, "backup.tmp".into());
+            BackupError::Disk(DiskError { op, path, offset: None, kind, errno: None })
+        };
+        assert!(!is_permanent(&disk(DiskErrorKind::NoSpace), false));
+        assert!(is_permanent(&disk(DiskErrorKind::ReadOnly), false));
+    }
 }

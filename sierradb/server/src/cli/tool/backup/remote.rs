@@ -9,7 +9,7 @@ use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
-use crate::base::config::split_address;
+use crate::base::config::{read_secret, split_address};
 use crate::cli::tool::ServerArgs;
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
@@ -159,7 +159,14 @@ impl<'a> RemoteSource<'a> {
     async fn take_peer(&mut self) -> Result<RespClient, RespError> {
         match self.peer.take() {
             Some(peer) => Ok(peer),
-            None => RespClient::connect(self.io, self.server()).await,
+            None => {
+                // A continuous backup outlives changes of the password.
+                let mut server = self.server().clone();
+                let path = server.password_file.as_ref();
+                let current = path.and_then(|it| read_secret("--password-file", it).ok());
+                server.password = current.or(server.password);
+                RespClient::connect(self.io, &server).await
+            }
         }
     }
 

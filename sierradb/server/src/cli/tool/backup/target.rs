@@ -45,6 +45,21 @@ impl<'a> BackupTarget<'a> {
         Ok(Self { name, objects: Some(objects) })
     }
 
+    /// Fails if a directory has no backup. The bare mount point of an unmounted disk must not get a new one.
+    pub(super) async fn require_present(&self, io: &Io) -> Result<(), BackupError> {
+        if self.objects.is_some() {
+            return Ok(());
+        }
+        let entries = io.disk().list(self.name).await.unwrap_or_default();
+        if entries.iter().any(|it| BACKUP_FILES.contains(&it.name.as_str())) {
+            return Ok(());
+        }
+        Err(invalid_target(&format!(
+            "{} no longer holds the backup; mount its disk, or restart this command to begin a new backup there",
+            self.name.display()
+        )))
+    }
+
     pub(super) fn location(&self) -> Location<'_> {
         match &self.objects {
             Some(objects) => Location::Objects { url: self.name, objects },
