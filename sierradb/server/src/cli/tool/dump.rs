@@ -79,7 +79,7 @@ enum DumpError {
     #[error("the server sent an unexpected reply to a read: {0}")]
     Reply(#[from] ReplyError),
     #[error(
-        "the dump is not usable, because events were trimmed or restored while it ran; delete the retention rules, and dump again"
+        "the dump is not usable, because events were trimmed or restored while it ran; delete the retention rules, and dump again. If nothing was trimmed, a stream has a gap from a restore: dump without --trimmed, and import with --renumber"
     )]
     TrimsChanged,
     #[error("failed to write to stdout: {0}")]

@@ -41,6 +41,7 @@ use std::time::Duration;
 
 use indicatif::HumanCount;
 use sierradb_io::{Io, TaskName};
+use sierradb_protocol::Command;
 use tokio::sync::mpsc;
 
 use crate::cli::output::EXIT_FAILED;
@@ -79,7 +80,7 @@ warning: positions have changed: partition numbers or sequences differ from thos
 continues from a stored position can miss events, so start it again from the beginning.";
 
 const VERSIONS_WARNING: &str = "\
-warning: stream versions have changed, so snapshots and anything else that names the old versions are wrong. If the file lacks \
+warning: stream versions have changed, so snapshots of those streams, and anything else that names their old versions, are wrong. If the file lacks \
 trimmed events, `dump --trimmed` keeps the versions.";
 
 const ORDER_WARNING: &str = "\
@@ -214,6 +215,14 @@ fn format_summary(StoredCounts { new, before, .. }: StoredCounts) -> String {
     format!("{all} {what} stored: {new} new, {before} already present")
 }
 
+/// Returns whether the database is known to have no streams.
+async fn is_database_empty(peer: &mut RespClient) -> Result<bool, RespError> {
+    match peer.request(&Command::DbSize).await {
+        Err(RespError::Refused { .. }) => Ok(false),
+        reply => Ok(reply?.number() == Ok(0)),
+    }
+}
+
 async fn import(
     io: &Io,
     args: &ImportArgs,
@@ -237,6 +246,7 @@ async fn import(
     };
     let mut remover = Remover::new(io, &args.server, &server);
     outcome.leftovers.is_rekeyed = args.rekey;
+    outcome.leftovers.was_empty = is_database_empty(&mut peer).await?;
     let bar = new_progress_bar(console, source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
     let reading = read_batches(source, rules, sender);
@@ -269,7 +279,7 @@ async fn import(
         outcome.is_unverified = batch.is_unverified;
         batch.warnings.iter().for_each(|warning| tell(warning));
         remover.check_trim_support(&batch.appends, tell).await?;
-        let marked = batch.erased_events();
+        let (marked, trimmed) = (batch.erased_events(), settler.stored.trimmed);
         let settled = settler.write_batch(batch.appends, tell).await;
         (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);
         // Trim even if an input line was rejected, so that the placeholder events that were already stored do not
@@ -297,6 +307,10 @@ async fn import(
         }
         settled?;
         removed?;
+        // The lines that this database has trimmed could not be compared with their stored content.
+        if settler.stored.trimmed > trimmed {
+            remover.find_missed_erasures(&marked, leftovers, tell).await?;
+        }
         remover.find_missed_erasures(&batch.erased, leftovers, tell).await?;
         bar.set_position(batch.position);
         if bar.is_hidden() && io.clock().now().since(told) >= PROGRESS_INTERVAL {

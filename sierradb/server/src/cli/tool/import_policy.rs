@@ -309,7 +309,7 @@ pub(super) fn explain_version(line: &EventLine, version: u64, visible: &Range<u6
     } else {
         format!(
             "version {next} of the stream does not come before this line. If it is further down, sort the file by version. If \
-             it is trimmed, use `dump --trimmed`. Otherwise, --renumber gives the events lower versions"
+             it is trimmed, make a full dump with --trimmed. Otherwise, --renumber gives the events lower versions"
         )
     }
 }

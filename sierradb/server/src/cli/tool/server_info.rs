@@ -40,9 +40,11 @@ impl ServerInfo {
     /// Returns a warning that `action` will enable the flag of `feature`, or `None` if the flag is known to be enabled
     /// already.
     pub(super) fn flag_warning(&self, action: &str, feature: Feature) -> Option<String> {
-        (self.has_feature(feature) != Some(true)).then(|| {
+        let is_enabled = self.has_feature(feature);
+        let verb = if is_enabled.is_some() { "enables" } else { "may enable" };
+        (is_enabled != Some(true)).then(|| {
             format!(
-                "warning: {action} enables the feature flag '{}', which rules out a downgrade of the database",
+                "warning: {action} {verb} the feature flag '{}', which rules out a downgrade of the database",
                 feature.name()
             )
         })

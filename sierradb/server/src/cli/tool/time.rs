@@ -131,7 +131,7 @@ pub(super) fn reject_seconds(number: u64) -> Result<u64, String> {
     check_range(number)
 }
 
-fn check_range(millis: u64) -> Result<u64, String> {
+pub(super) fn check_range(millis: u64) -> Result<u64, String> {
     if millis > TIMESTAMP_MAX_MS {
         return Err(format!(
             "{millis} is too large for milliseconds since 1970: the maximum is {TIMESTAMP_MAX_MS}"

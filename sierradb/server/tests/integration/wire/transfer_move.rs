@@ -447,6 +447,23 @@ fn import_refuses_to_trim_or_erase_existing_events_and_suggests_the_command() {
 }
 
 #[test]
+fn import_names_erased_events_that_are_trimmed_in_the_copy() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    send(&mut old.resp3(), "EWRITE * EVENT s A PAYLOAD first EVENT s B PAYLOAD second");
+    let dumped = recipe(&old);
+    imported(&new, &dumped, &[]);
+    send(&mut new.resp3(), "ETRIM s BEFORE 1");
+    let id = history(&dumped)[0]["event_id"].as_str().unwrap().to_owned();
+    send(&mut old.resp3(), &format!("EERASE {id}"));
+    let dumped = recipe(&old);
+    let (notices, events): (Vec<_>, Vec<_>) = dumped.lines().partition(|it| it.contains(NOTICE));
+    for lines in [notices, events] {
+        let said = imported(&new, &(lines.join("\n") + "\n"), &[]);
+        assert!(said.contains(&format!("EERASE {id} PARTITION_KEY")), "{said}");
+    }
+}
+
+#[test]
 fn import_skips_and_counts_events_that_the_database_has_already_trimmed() {
     let (server, mut client) = connected();
     send(&mut client, "EAPPEND sensor A PAYLOAD 1");

@@ -36,6 +36,8 @@ pub(super) struct DryRun {
     /// The numbers of the lines that could not be parsed, in ascending order.
     unparsed: Vec<u64>,
     events: u64,
+    /// The number of events whose versions the database has trimmed.
+    trimmed: u64,
     pub(super) errors: u64,
 }
 
@@ -58,7 +60,17 @@ impl DryRun {
         max_transaction_bytes: Option<usize>,
     ) -> Self {
         let (ids, streams, unparsed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        Self { peer, versions, max_transaction_bytes, ids, streams, unparsed, events: 0, errors: 0 }
+        Self {
+            peer,
+            versions,
+            max_transaction_bytes,
+            ids,
+            streams,
+            unparsed,
+            events: 0,
+            trimmed: 0,
+            errors: 0,
+        }
     }
 
     /// Returns the errors of a batch, in the order of their lines.
@@ -76,6 +88,18 @@ impl DryRun {
             let mut ids = BTreeSet::new();
             for line in append.lines.iter().filter(|line| !ids.insert(line.event.event_id)) {
                 report(line.number, Some("the transaction has this event_id twice".to_owned()));
+            }
+        }
+        for append in &appends {
+            // An import sorts whole transactions, so the versions within one must follow each other.
+            let mut last = BTreeMap::new();
+            for line in &append.lines {
+                let Some(version) = self.versions.required_version(line) else { continue };
+                let previous = last.insert(stream_key(line), version);
+                if previous.is_some_and(|it| it.checked_add(1) != Some(version)) {
+                    let cause = "the versions of a stream must be consecutive within a transaction";
+                    report(line.number, Some(cause.to_owned()));
+                }
             }
         }
         let lines: Vec<_> = appends.iter().flat_map(|append| &append.lines).collect();
@@ -107,7 +131,7 @@ impl DryRun {
             report(line.number, conflict.or(self.simulate_append(line)));
         }
         sierradb_io::cold_sort_by_key(&mut faults, |fault| fault.line);
-        faults.dedup();
+        faults.dedup_by_key(|fault| fault.line);
         self.errors += faults.len() as u64;
         Ok(faults)
     }
@@ -137,6 +161,12 @@ impl DryRun {
         let mut text = format!(
             "events read: {events}, errors: {errors}. Nothing was stored, and the permission to write was not checked."
         );
+        if self.trimmed > 0 {
+            let trimmed = HumanCount(self.trimmed);
+            text.push_str(&format!(
+                " Lines with trimmed versions could not be checked: {trimmed}."
+            ));
+        }
         if self.ids.len() >= REMEMBERED_IDS {
             text.push_str(&format!(" Only repetitions of the first {ids} event ids were sought."));
         }
@@ -190,6 +220,7 @@ impl DryRun {
         let version = version.unwrap_or(visible.end);
         (stream.visible.end, stream.last_line) =
             (visible.end.max(version.saturating_add(1)), line.number);
+        self.trimmed += u64::from(version < visible.start && !line.is_placeholder());
         // Each unparsed line since the stream's previous one may be one of its events.
         let after = |number| self.unparsed.len() - self.unparsed.partition_point(|it| *it < number);
         let unparsed = after(previous).saturating_sub(after(line.number + 1)) as u64;

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::cli::tool::import::fields::Fields;
 use crate::cli::tool::import::keys::KeyPolicy;
 use crate::cli::tool::import::{format_hints, integrity};
-use crate::cli::tool::time::{parse_time, reject_seconds};
+use crate::cli::tool::time::{check_range, parse_time, reject_seconds};
 
 /// The event name of placeholders: empty events that an import stores in place of trimmed events.
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
@@ -263,7 +263,7 @@ fn parse_timestamp(fields: &Fields<'_>) -> Result<Option<u64>, String> {
     let time = if json.bytes().all(|byte| byte.is_ascii_digit()) {
         let time = parse_number("timestamp", json)?;
         let is_dumped = fields.get("partition_sequence").or(fields.get("trimmed_before")).is_some();
-        if is_dumped { Ok(time) } else { reject_seconds(time) }
+        if is_dumped { check_range(time) } else { reject_seconds(time) }
     } else if !json.starts_with('"') {
         Err(format!("expected whole milliseconds since 1970 or an ISO 8601 string, not {json}"))
     } else {

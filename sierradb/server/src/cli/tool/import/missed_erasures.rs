@@ -17,16 +17,19 @@ type EventIdsByKey = BTreeMap<Uuid, BTreeSet<Uuid>>;
 #[derive(Debug, Default)]
 pub(super) struct MissedErasures {
     found: EventIdsByKey,
-    /// The events for which `EGET` failed, or returned another event with the same id.
+    /// The events for which `EGET` failed, returned another event with the same id, or found nothing. It does not find
+    /// trimmed events, or those that the user may not read.
     unchecked: EventIdsByKey,
     /// Whether events can be stored under other partition keys than in the input (`--rekey`).
     pub(super) is_rekeyed: bool,
+    /// Whether the database had no events before this import, so that an event which is not found has no content there.
+    pub(super) was_empty: bool,
 }
 
 impl MissedErasures {
     /// Examines the `EGET` reply for the event with this partition key and id.
     pub(super) fn check_reply(&mut self, (key, id): (Uuid, Uuid), reply: Result<Value, RespError>) {
-        if matches!(reply, Ok(Value::Null)) {
+        if self.was_empty && matches!(reply, Ok(Value::Null)) {
             return;
         }
         let stored = reply.ok().and_then(|reply| TaggedEvent::read(&reply).ok());
@@ -50,7 +53,8 @@ impl MissedErasures {
         let found = "error: this database still has the content of events that were erased in the dumped one. An import \
                      removes no content, so erase them with these commands:";
         let unchecked = "warning: these events were erased in the dumped database, and EGET could not look them up in this \
-                         one. If an earlier import has stored their content, erase it:";
+                         one. They are absent, trimmed or hidden from this user. If an earlier import has stored their content, \
+                         erase it:";
         let mut lines = Vec::new();
         for (heading, events) in [(found, &self.found), (unchecked, &self.unchecked)] {
             lines.extend((!events.is_empty()).then(|| heading.to_owned()));

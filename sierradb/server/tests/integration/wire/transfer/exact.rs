@@ -385,6 +385,22 @@ fn an_import_names_values_that_json_does_not_have() {
 }
 
 #[test]
+fn a_dry_run_fails_where_the_import_does() {
+    let server = TestServer::start();
+    let with = |line: String, fields: &str| line.replace("\"ordered\":true", fields);
+    let key = Uuid::from_u128(7);
+    let joint = format!(r#""transaction_id":"{key}","partition_key":"{key}""#);
+    let too_late = r#""partition_sequence":0,"timestamp":99999999999999999"#;
+    for file in [
+        with(line("s", 1, 1), &joint) + &with(line("s", 0, 2), &joint),
+        with(line("t", 0, 3), too_late),
+    ] {
+        import(&server, &file, &["--dry-run"]).exits(3);
+        import(&server, &file, &[]).exits(3);
+    }
+}
+
+#[test]
 fn a_dry_run_finds_a_stream_that_is_stored_under_another_key() {
     let server = TestServer::with("partition.count = 1\nbucket.count = 1");
     server.resp3().store("EWRITE * KEY other EVENT s E");
