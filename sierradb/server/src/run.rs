@@ -412,7 +412,7 @@ async fn open_store(
 ) -> Result<(Store, String), StartError> {
     let check_stop = || if stop.is_cancelled() { Err(StartError::Interrupted) } else { Ok(()) };
     check_stop()?;
-    key_rule::adopt_single_rule(io, config).await?;
+    key_rule::adopt_stored_rule(io, config).await?;
     let (store, peer_id) = match member::start(io, config, port, stop).await? {
         Some((node, peer_id)) => (node.into(), peer_id),
         None => open_standalone(io, config).await?,

@@ -2,7 +2,7 @@
 //!
 //! A new data directory is created with the configured rule. If the node has never been in a cluster with other nodes,
 //! its stored rule must match the setting. Otherwise the node uses its cluster's rule and ignores the setting.
-//! The rule `single` needs the setting only at the first start.
+//! The setting is needed only at the first start.
 
 use sierradb::Database;
 use sierradb_cluster::Node;
@@ -20,9 +20,9 @@ pub(crate) async fn create_data_dir(io: &Io, config: &Config) -> Result<(), Star
         .await?)
 }
 
-/// If the data directory has the rule `single`, applies it and the values that it implies to the settings that are
+/// Applies the rule of the data directory, and the values that it implies, to the settings that are
 /// unset. Explicit counts and an explicit rule are compared with the database when it is opened.
-pub(crate) async fn adopt_single_rule(io: &Io, config: &mut Config) -> Result<(), StartError> {
+pub(crate) async fn adopt_stored_rule(io: &Io, config: &mut Config) -> Result<(), StartError> {
     // Opening the database reports an unreadable manifest.
     let Ok(Some((stored, partitions))) = Database::stored_key_rule(io, &config.dir).await else {
         return Ok(());
@@ -32,6 +32,9 @@ pub(crate) async fn adopt_single_rule(io: &Io, config: &mut Config) -> Result<()
         if config.key_rule == KeyRule::Single && partitions > 1 && config.cluster.is_none() {
             let configured = config.key_rule.name();
             return Err(StartError::KeyRule { configured, stored: stored.name() });
+        }
+        if !config.chosen.contains("partition.key_rule") {
+            set_rule(config, stored);
         }
         return Ok(());
     }

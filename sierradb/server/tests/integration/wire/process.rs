@@ -212,6 +212,13 @@ fn the_partition_count_cannot_be_changed_later() {
 }
 
 #[test]
+fn the_key_rule_is_needed_only_at_the_first_start() {
+    let dir = &TestDir::new();
+    drop(Process::start(dir, &[("SIERRA_PARTITION_KEY_RULE", "braces")]));
+    assert_eq!(Process::start(dir, &[]).resp3().info("server", "key_rule"), "braces");
+}
+
+#[test]
 fn obsolete_settings_are_accepted_with_a_warning() {
     let dir = &TestDir::new();
     dir.write(
