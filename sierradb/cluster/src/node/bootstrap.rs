@@ -257,11 +257,11 @@ impl JoiningNode<'_> {
             );
         } else if let Some(member) = &heard.member {
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster expects node {node} to have data, so this server waits and serves no clients. If the disk is not mounted, stop the server and mount it. If the data is permanently lost, run `sierradb cluster replace {node} --server {member}`, which cluster.auto_replace does by itself"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but the cluster expects node {node} to have data, so this server waits and serves no clients. If the disk is not mounted, stop the server and mount it. If the data is permanently lost, run `sierradb cluster replace {node} --server {member}` with your flags for the login and TLS. cluster.auto_replace does that by itself"
             );
         } else if self.record.is_stand_in {
             tracing::warn!(
-                "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. Only to discard all data and create a new cluster, stop all nodes and empty their data directories"
+                "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. Only if that cluster is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one"
             );
         } else if let Some(seed) = self.foreign_seed() {
             tracing::warn!(

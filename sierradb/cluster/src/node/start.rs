@@ -99,6 +99,24 @@ impl Node {
         Ok(())
     }
 
+    /// Deletes the replicas in `dir`, which belongs to no cluster, so that a founder can create them with other voters.
+    ///
+    /// # Errors
+    /// Fails with [`JoinError::NotEmpty`] if it holds log entries. Repeating the call continues the work.
+    pub async fn remove_empty_replicas(io: &Io, dir: &Path) -> Result<(), StartError> {
+        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        let database = open_empty(io, dir, options).await?;
+        let removed = async {
+            for bucket_id in 0..database.bucket_count() {
+                database.remove_replica(bucket_id).await?;
+            }
+            Ok(())
+        };
+        let removed = removed.await;
+        database.close().await;
+        removed
+    }
+
     /// Prepares the empty directory `dir` to join a cluster as `incarnation`. This proves that it can be locked and
     /// written before it gets a node id, and lets an interrupted join ask for the same id again.
     ///

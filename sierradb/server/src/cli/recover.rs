@@ -71,8 +71,10 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     }
     writeln!(
         out,
-        "To rebuild the cluster, start this server with --cluster-address and --allow-join, and without --node-count, --node-index \
-         or --join. Then start the other nodes with empty data directories and --join."
+        "To rebuild the cluster, stop the other nodes and delete the contents of their data directories, also of those that \
+         were started empty. If the nodes have names, start all with their usual command lines, this one as a founder. \
+         Otherwise start this server with --cluster-address and --allow-join, and without --node-count, --node-index or \
+         --join, and then the others with --join."
     )?;
     Ok(EXIT_OK)
 }

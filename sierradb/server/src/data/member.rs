@@ -99,6 +99,17 @@ pub(crate) async fn start(
             Ok(Started::NotYet) => {}
             Ok(Started::Single) => break None,
             Ok(Started::Node(node, peer_id)) => break Some((node, peer_id)),
+            Err(StartError::Open(
+                error @ (OpenError::Fixed { .. } | OpenError::OtherMembers { .. }),
+            )) if !known.as_ref().is_some_and(|it| it.is_member)
+                && Node::require_empty(io, &config.dir).await.is_ok() =>
+            {
+                let dir = config.dir.display();
+                let text = format!(
+                    "{error}. An earlier start with other settings has created {dir}, which holds no events: delete its contents, and start again"
+                );
+                return Err(StartError::Config { text });
+            }
             Err(error) => return Err(error),
         }
     };

@@ -84,7 +84,14 @@ impl Bootstrapper<'_> {
                 is_due.then(|| told = (text.clone(), now)).is_some()
             };
             match &decision {
-                Decision::FoundTogether => return Ok(Beginning::Configured),
+                Decision::FoundTogether => {
+                    // A single server may have run here, as the Debian package starts one.
+                    if self.known.is_none() {
+                        self.with_store(Node::remove_empty_replicas(self.io, &self.config.dir))
+                            .await?;
+                    }
+                    return Ok(Beginning::Configured);
+                }
                 // Give the members of an earlier cluster time to connect, as founders do.
                 Decision::BecomeFirst
                     if now.since(first_since.unwrap_or(now)) >= self.port.discovery_timeout() =>
@@ -251,7 +258,7 @@ impl Bootstrapper<'_> {
             preview.welcome.unnamed_members().iter().map(|it| u64::from(it.0 - 1)).collect();
         if preview.may_lack_member && !unnamed.is_empty() {
             return retry(format!(
-                "a member is down, and no name is recorded for {}, so this node may be one that has lost its data. Start that member. If it is lost, restart this node with --join {}, and with its number as --node-index",
+                "a member is down, and no name is recorded for {}, so this node may be one that has lost its data. If this lasts, start that member. If it is lost, restart this node with --join {}, and with its number as --node-index",
                 format_id_list("node", &unnamed),
                 host.address()
             ));
@@ -268,7 +275,7 @@ pub(super) async fn end_of_founding(io: &Io, links: &Links, discovery_timeout: D
     let call = io.timeout(discovery_timeout + FOUNDING_ATTEMPT, links.wait_foreign_dial(is_member));
     if let Some(ForeignDial::ForMember { from, .. }) = call.await {
         tracing::warn!(
-            "WRONG_CLUSTER: not creating a cluster, because the node at {from} belongs to another one or has other fixed settings. To enter its cluster, add that address to cluster.seeds. Otherwise correct the settings, or give each cluster its own cluster.secret"
+            "WRONG_CLUSTER: not creating a cluster, because the node at {from} belongs to another one or has other fixed settings. To enter its cluster, add that address to cluster.seeds. Otherwise correct the settings and empty the new data directory of the node that had wrong ones, or give each cluster its own cluster.secret"
         );
     }
 }

@@ -112,7 +112,7 @@ impl Survey {
         seed_name: Option<String>,
         answer: Result<Visited, ProbeError>,
     ) -> Result<(), &'static str> {
-        const OF_CLUSTER: &str = "has met an existing cluster. Start the members of that cluster. Only to discard all data and start over, stop all nodes and empty their data directories";
+        const OF_CLUSTER: &str = "has met an existing cluster, or a founder with other fixed settings. Correct those, or start the members of that cluster. Only if it is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one";
         const UNKNOWN: &str = "answers but fails the handshake. Check that the seed is a cluster address, and that both nodes have the same cluster.secret";
         let (index, state) = match answer {
             Ok(Visited::Own) | Err(ProbeError::Unreachable(_)) => return Ok(()),
@@ -129,7 +129,7 @@ impl Survey {
                     (None, DirectoryState::Empty) => return Ok(()),
                     (None, DirectoryState::HasEvents) => {
                         return Err(
-                            "holds events, but is not a founder. Give it a node.index below node.count, or empty its data directory",
+                            "holds events, but is not a founder. Give it a node.index below node.count. Empty its data directory only if those events are not needed",
                         );
                     }
                     (Some(_), _) if id != founders_id(cluster) => {
@@ -170,14 +170,14 @@ impl Survey {
             (DirectoryState::KnowsCluster, _) => {
                 let conflict = self.conflict.as_ref().map(|it| format!(". Also, {it}"));
                 return Decision::Blocked(format!(
-                    "this node has met an existing cluster, and waits for one of its members. Only to discard that cluster, stop all nodes and empty their data directories{}",
+                    "this node has met an existing cluster, and waits for one of its members. Only if that cluster is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one{}",
                     conflict.unwrap_or_default()
                 ));
             }
             _ if let Some(conflict) = &self.conflict => return blocked(conflict),
             (DirectoryState::HasEvents, None) => {
                 return blocked(
-                    "this node holds events, but is not a founder. Give it a node.index below node.count, or empty its data directory",
+                    "this node holds events, but is not a founder. Give it a node.index below node.count. Empty its data directory only if those events are not needed",
                 );
             }
             (DirectoryState::Empty, None) => {
@@ -205,7 +205,7 @@ impl Survey {
             ))
         } else if !missing.is_empty() {
             Decision::Wait(format!(
-                "waiting for {} to answer at a seed, or for a member of an existing cluster",
+                "waiting for {} to answer at a seed, or for a member of an existing cluster. cluster.seeds must list all founders",
                 list(&missing)
             ))
         } else if !restored.is_empty() {
@@ -259,6 +259,12 @@ mod tests {
             assert_ne!(first, Decision::FoundTogether);
             assert!(matches!(decide(DirectoryState::KnowsCluster, &others), Decision::Blocked(_)));
         }
+    }
+
+    #[test]
+    fn a_node_that_has_met_a_lost_cluster_does_not_advise_deleting_restored_events() {
+        let Decision::Blocked(text) = decide(DirectoryState::KnowsCluster, "") else { panic!() };
+        assert!(text.ends_with("except a restored or recovered one"), "{text}");
     }
 
     #[test]

@@ -68,7 +68,7 @@ fn a_joined_node_that_has_lost_its_disk_and_its_address_gets_its_votes_back() {
     assert_eq!(members(first), ["0 db-0", "1 db-1", "2 db-2", "3 db-3"]);
     assert_eq!(joined.ask(&[], "ESVER orders"), Some(Reply::Number(0)));
     first.orders(&[], "wait");
-    first.tool(&[], "can-stop db-3").exits(0).prints("node 3 can be stopped");
+    first.tool(&[], "can-stop db-3").exits(0).prints("node 3 (db-3) can be stopped");
     first.tool(&[], "can-stop db-9").exits(4).reports("no node is named db-9");
 }
 
@@ -143,6 +143,34 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
     first.start().logs(READY);
     std::fs::rename(first.kill().dir(), units[1].lose_disk().dir()).unwrap();
     units[1].start().logs("but a cluster is running at");
+}
+
+#[test]
+fn founders_may_have_run_as_single_servers_without_events() {
+    let mut units = pods::<3>(3, &[]);
+    for (unit, buckets) in units.iter_mut().zip(["4", "4", "8"]) {
+        let named = std::mem::take(&mut unit.flags);
+        unit.settings.push(("SIERRA_BUCKET_COUNT", buckets));
+        unit.start().logs(READY);
+        unit.kill().flags = named;
+        unit.settings.pop();
+    }
+    units[0].start();
+    units[1].start();
+    units[2].start().fails_with("holds no events: delete its contents");
+    units[2].lose_disk().start();
+    units.iter().for_each(|unit| until(|| is_caught_up(unit)));
+    call(&units[0], "EAPPEND orders Placed");
+    assert_eq!(units[1].ask(&[], "ECLUSTER STATUS").unwrap().number("voters"), 3);
+}
+
+#[test]
+fn wait_fails_while_only_one_of_two_nodes_votes() {
+    let mut units = pods::<3>(1, &[]);
+    start_all(&mut units[..2]);
+    units[0].tool(&[], "wait --timeout 2").exits(3).reports("until a third has joined");
+    start_all(&mut units[2..]);
+    units[0].orders(&[], "wait");
 }
 
 #[test]

@@ -9,10 +9,10 @@ use crate::base::messages;
 /// # Errors
 /// Fails if stopping the node could leave a bucket without a caught-up majority, or if that cannot be determined.
 pub(super) fn check_node(view: &ClusterView, node: u64) -> Result<String, ToolError> {
-    if view.node(node).is_none() {
+    let Some(member) = view.node(node) else {
         return Err(ToolError::NoSuchNode { node, flags: view.flags.clone() });
-    }
-    check_nodes(view, &[node], format!("node {node}"))
+    };
+    check_nodes(view, &[node], member.label())
 }
 
 /// Like [`check_node`], but for all nodes of `zone` together.

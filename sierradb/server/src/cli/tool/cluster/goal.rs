@@ -127,6 +127,19 @@ impl Goal {
                 view.own_id
             ));
         }
+        // Scripts for nodes without names can wait between two joins, so those only get the server's warning.
+        let has_names = view.nodes.iter().any(|it| it.name.is_some());
+        let has_one_voter = view.buckets.iter().any(|it| it.voters.len() == 1);
+        if self == Self::Settled
+            && has_names
+            && has_one_voter
+            && view.nodes.len() == 2
+            && view.factor > 2
+        {
+            problems.push(
+                "only one node votes until a third has joined: see the log of the node that should join".to_owned(),
+            );
+        }
         // During an outage, report only the outage: it is the reason why the moves are stalled.
         let moves = if outages.is_empty() { moves } else { Vec::new() };
         problems.extend(outages);
@@ -162,13 +175,11 @@ impl Goal {
             bucket.voters.iter().any(|it| it.node == id && it.is_caught_up == Some(false))
         };
         let behind: Vec<u64> = view.buckets.iter().filter(is_behind).map(|it| it.id).collect();
-        let name = node.name.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+        let label = node.label();
         match state {
-            "draining" | "leaving" if has_replica => {
-                Some(format!("node {id}{name} still has replicas"))
-            }
-            "leaving" => Some(format!("node {id}{name} is not removed yet")),
-            _ if !node.is_up() => node.down_reason(&view.flags).filter(|_| is_needed),
+            "draining" | "leaving" if has_replica => Some(format!("{label} still has replicas")),
+            "leaving" => Some(format!("{label} is not removed yet")),
+            _ if !node.is_up() => node.down_reason(view).filter(|_| is_needed),
             "joining" if node.running_zone().is_none() && view.uses_zones() => Some(format!(
                 "node {id} gets no replicas without a zone: restart it with node.zone"
             )),

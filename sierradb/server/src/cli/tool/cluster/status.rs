@@ -29,7 +29,7 @@ pub(super) fn print(view: &ClusterView, out: &mut impl Write) -> std::io::Result
         );
         writeln!(out, "{}", line.trim_end())?;
     }
-    let absences = view.nodes.iter().filter_map(|node| node.down_reason(&view.flags));
+    let absences = view.nodes.iter().filter_map(|node| node.down_reason(view));
     for note in
         absences.chain(view.access_warnings()).chain(view.stuck_warnings()).chain(view.outages())
     {

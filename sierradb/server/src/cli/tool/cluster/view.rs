@@ -245,8 +245,9 @@ impl Member {
     }
 
     /// Why the node is not up, and what to do about it; `None` if it is up.
-    pub(super) fn down_reason(&self, flags: &str) -> Option<String> {
-        let (id, reason) = (self.id, &self.reason);
+    pub(super) fn down_reason(&self, view: &ClusterView) -> Option<String> {
+        let (id, reason, flags) = (self.id, &self.reason, &view.flags);
+        let is_removable = self.state != "leaving" && view.nodes.len() as u64 > view.factor;
         let replace = format!("run `sierradb cluster replace {id}{flags}`");
         Some(match self.status.as_str() {
             "up" => return None,
@@ -262,13 +263,19 @@ impl Member {
             _ if self.state == "joining" => format!(
                 "node {id} began to join but has never connected: check its log, cluster.secret and cluster address"
             ),
-            _ if let Some(name) = self.name.as_ref().filter(|_| self.state != "leaving") => {
+            _ if let Some(name) = self.name.as_ref().filter(|_| is_removable) => {
                 format!(
                     "node {id} ({name}) is down. If a bucket has no majority, start it again. Otherwise, if it was stopped for good, as by scaling down, run `sierradb cluster remove {name}{flags}`"
                 )
             }
-            _ => format!("node {id} is down"),
+            _ => format!("{} is down", self.label()),
         })
+    }
+
+    /// Returns the node's number for a message, with its name if it has one.
+    pub(super) fn label(&self) -> String {
+        let name = self.name.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+        format!("node {}{name}", self.id)
     }
 }
 
