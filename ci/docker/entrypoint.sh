@@ -4,7 +4,11 @@ set -eu
 dir=${SIERRA_DIR:-/app/data}
 # The default command of images before 0.8.0 used /app/data whatever the settings said. Keep using a database that is
 # there instead of creating an empty one. The server warns if that overrides a setting.
-if [ "$*" = serve ] && [ -d /app/data/buckets ] && { [ -z "${SIERRA_DIR:-}" ] || [ ! -d "$dir/buckets" ]; }; then
+if [ "$*" = serve ] && [ -d /app/data/buckets ]; then
+    if [ -d "$dir/buckets" ] && [ "$(cd "$dir" && pwd -P)" != "$(cd /app/data && pwd -P)" ]; then
+        echo "error: both /app/data and SIERRA_DIR hold a database; choose one with --dir" >&2
+        exit 1
+    fi
     dir=/app/data
     set -- serve --dir "$dir"
 fi

@@ -100,7 +100,8 @@ class Chart(unittest.TestCase):
     def test_settings_reach_the_server_unchanged(self) -> None:
         users = ['user a on >"$(HOME)\nx: {{ y }}', "user b off"]
         text = render({"settings": {"auth": {"users": users}, "trim": {"grace_ms": 86400000000}}})
-        self.assertIn(f"value: {json.dumps(','.join(users).replace('$', '$$'))}\n", text)
+        lines = json.dumps("\n".join(users).replace("$", "$$"))
+        self.assertIn(f"value: {lines}\n", text)
         self.assertIn('value: "86400000000"\n', text)
 
     def test_package_has_the_alert_rules_and_the_version_of_the_server(self) -> None:

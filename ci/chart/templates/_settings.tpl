@@ -49,7 +49,7 @@ Nothing here may depend on `replicas`, or scaling would restart every pod.
   {{- else if not (kindIs "invalid" $value) }}
     {{- /* toJson prints large numbers without an exponent. */}}
     {{- $text := kindIs "string" $value | ternary $value (toJson $value) }}
-    {{- if kindIs "slice" $value }}{{ $text = join "," $value }}{{ end }}
+    {{- if kindIs "slice" $value }}{{ $text = join (eq $name "auth.users" | ternary "\n" ",") $value }}{{ end }}
     {{- include "sierradb.checkSetting" (list $ $name $text) }}
     {{- $_ := set $settings $name $text }}
   {{- end }}

@@ -3,7 +3,7 @@
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 
-use crate::process::{BINARY, Process, TestDir};
+use crate::process::{BINARY, Outcome, Process, TestDir};
 
 const DOCKERFILE: &str = include_str!("../../../../../ci/docker/Dockerfile");
 const ENTRYPOINT: &str = include_str!("../../../../../ci/docker/entrypoint.sh");
@@ -17,8 +17,7 @@ fn new_container() -> TestDir {
     app
 }
 
-/// Starts and stops the server, and returns its log.
-fn run(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> String {
+fn entrypoint(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> Command {
     let [dockerfile, entrypoint] =
         [DOCKERFILE, ENTRYPOINT].map(|it| it.replace("/app", app.to_str().unwrap()));
     let lines = |name| dockerfile.lines().filter_map(move |it| it.strip_prefix(name));
@@ -32,7 +31,12 @@ fn run(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> String {
     command.current_dir(&**app).env_clear().env("PATH", &**app).env("HOME", &**app);
     command.envs(lines("ENV ").map(|it| it.split_once('=').unwrap()));
     command.env("SIERRA_NETWORK_CLIENT_ADDRESS", "127.0.0.1:0").envs(variables.iter().copied());
-    let server = Process::spawn(&mut command).ready();
+    command
+}
+
+/// Starts and stops the server, and returns its log.
+fn run(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> String {
+    let server = Process::spawn(&mut entrypoint(app, variables, flags)).ready();
     assert!(server.addr.ip().is_loopback());
     server.log()
 }
@@ -70,4 +74,6 @@ fn a_setting_that_older_images_ignored_does_not_hide_the_database_in_the_volume(
     std::fs::rename(app.join("data"), app.join("variable")).unwrap();
     run(app, &variables, &[]);
     assert_eq!(databases(app), ["variable"]);
+    run(app, &[], &[]);
+    Outcome::of(&mut entrypoint(app, &variables, &[])).exits(1).reports("choose one with --dir");
 }
