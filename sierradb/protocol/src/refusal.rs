@@ -264,7 +264,7 @@ pub enum Refusal {
     )]
     StartInFuture { time_ms: u64 },
     #[error(
-        "sequence {sequence} of partition {partition} is not the next event of its lane or parked stream: EGROUP INFO shows the failing events, and EGROUP PARKED the parked ones"
+        "sequence {sequence} of partition {partition} is not the next event of its lane or parked stream: EGROUP INFO shows the failing events, and EGROUP PARKED the parked ones. EGROUP RETRY with FROM skips several events of a parked stream"
     )]
     SkipNotNext { partition: PartitionId, sequence: u64 },
     #[error(

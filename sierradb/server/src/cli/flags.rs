@@ -59,10 +59,10 @@ const CLUSTER_EXAMPLES: &str = "\
 Examples:
   sierradb cluster wait
       Wait until newly joined nodes have received their share of the replicas.
-  sierradb cluster can-stop 1 && systemctl restart sierradb
-      Run on node 1: restart it only if every bucket keeps a majority without it.
-  sierradb cluster remove 3 --server 10.0.0.1:9090
-      Move all replicas off node 3, then remove it from the cluster.";
+  sierradb cluster can-stop db-1 && systemctl restart sierradb
+      Run on the node db-1: restart it only if every bucket keeps a majority without it.
+  sierradb cluster remove db-3 --server 10.0.0.1:9090
+      Move all replicas off db-3, then remove it from the cluster.";
 
 const GROUP_EXAMPLES: &str = "\
 Examples:
@@ -210,7 +210,7 @@ pub enum Command {
     /// its check. The reason is on stderr.
     #[command(after_help = CLUSTER_EXAMPLES)]
     Cluster(ClusterArgs),
-    /// Show the consumer groups of a running server, or retry their parked streams
+    /// Show, change or move the consumer groups of a running server, or retry their parked streams
     ///
     /// Control characters in stream ids and reasons are printed as escapes, such as `\n`.
     ///

@@ -169,7 +169,8 @@ fn command_line_reference_page_is_up_to_date() {
     let connection = ping.split_at(ping.find("  -s, --server").unwrap()).1;
     let mut text = format!(
         "# Command line\n\nThis page shows the output of `--help` for `sierradb` and its subcommands. `sierradb serve` has \
-         the options of `sierradb`.\n\n## sierradb\n\n```text\n{}\n```\n\n## Connection options\n\n\
+         the options of `sierradb`. The actions of `cluster` and `group` have their own, which for example \
+         `sierradb group update --help` shows.\n\n## sierradb\n\n```text\n{}\n```\n\n## Connection options\n\n\
          The tools that connect to a server share these options.\n\n```text\n{connection}\n```\n",
         help(&mut command)
     );

@@ -173,8 +173,8 @@ pub const KEYS: &[Key] = &[
          `~/.local/share/sierradb/db`",
     ),
     key("http.address", ValueKind::Text, None).help(
-        "Address (host:port) of the HTTP port for `/metrics`, `/livez` and `/readyz`. If unset, \
-         there is no HTTP port",
+        "Address (host:port) of the HTTP port for `/metrics`, `/livez`, `/readyz` and `/caught-up`. \
+         If unset, there is no HTTP port",
     ),
     key("log", ValueKind::Text, Some("info")).help(
         "Log filter: a level such as `info`, or levels per module such as `sierradb=debug,warn`. \
