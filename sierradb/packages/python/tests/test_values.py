@@ -11,7 +11,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
-from pydantic import BaseModel, Field, PrivateAttr, SecretStr
+from pydantic import BaseModel, Field, PrivateAttr, SecretStr, create_model
 from support import Paid, PickleCodec, StoreTestCase, warnings_of
 
 from sierradb import Codec, Invalid, Model, NewEvent
@@ -244,14 +244,14 @@ class Patch(BaseModel):
 
 
 class PatchTest(StoreTestCase):
-    def test_a_field_that_was_not_set_is_not_stored_as_null(self) -> None:
+    def test_a_field_that_was_not_set_is_stored_as_null(self) -> None:
         warnings, store = warnings_of(self), self.connect(codec=Codec([Patch]))
         patch = Patch(phone=None, others=[Patch(name="Ada")])
         store.append("a", patch)
         read = next(store.read("a")).data
         self.assertEqual((read, warnings), (patch, []))
-        self.assertEqual(read.model_fields_set, {"phone", "kind", "others"})
-        self.assertNotIn("phone", read.others[0].model_fields_set)
+        later = create_model("Patch", name=(str | None, "unknown"))
+        self.assertIsNone(next(self.connect(events=[later]).read("a")).data.name)
         patch._cache = 5
         store.append("a", patch)
         self.assert_one(warnings, "loses a private attribute")
