@@ -7,6 +7,7 @@ from . import _json as json
 from ._compare import data_change
 from ._errors import Invalid
 from ._log import Warnings
+from ._pydantic import check_bytes
 
 EventClasses = Iterable[type] | Mapping[str, type]
 
@@ -26,10 +27,25 @@ class Codec:
             if name in self._decoders:
                 raise Invalid(f"two event classes are named {name}: pass a dict of unique names")
             try:
-                self._decoders[name] = json.decoder(cls)
+                self._decoders[name] = self.__decoder(cls)
             except (TypeError, NameError) as error:
                 raise Invalid(f"the event class {name} cannot be stored: {error}") from error
             self._types.setdefault(cls, []).append(name)
+
+    def __decoder(self, cls: type) -> Callable[[bytes], Any]:
+        decoder = json.decoder(cls)
+        try:
+            check_bytes(cls)
+        except TypeError as error:
+            if type(self).decode is Codec.decode:
+                raise
+            problem = str(error)
+
+            def refuse(_payload: bytes) -> Any:
+                raise Invalid(problem)
+
+            return refuse  # a subclass with another format never calls it
+        return decoder
 
     def type_of(self, cls: type) -> str:
         """Returns the event type of a class."""

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 
 from . import _json as json
+from ._pydantic import is_model
 
 _PLAIN = (str, int, bool, type(None))
 _BYTES = (bytes, bytearray, memoryview)
@@ -123,7 +124,7 @@ def _data_change(left: Any, right: Any, *, is_root: bool = False) -> Change | No
             return found
         else:
             pairs = _values(names, left, right)
-            if is_same_type and json.is_model(type(left)) and left.__pydantic_private__:
+            if is_same_type and is_model(type(left)) and left.__pydantic_private__:
                 is_kept = left.__pydantic_private__ == right.__pydantic_private__
                 found = None if is_kept else Change("", "loses a private attribute", is_loss=False)
     elif isinstance(left, dict) and _fields(_class(right)) is not None:
@@ -244,7 +245,7 @@ def _fields(cls: Any) -> tuple[str, ...] | None:
     if dataclasses.is_dataclass(cls):
         # A field that is neither an argument nor compared is a cache.
         return tuple(it.name for it in dataclasses.fields(cls) if it.init or it.compare)
-    if json.is_model(cls):
+    if is_model(cls):
         return (*cls.model_fields, "__pydantic_extra__")
     if hasattr(cls, "__attrs_attrs__"):
         return tuple(it.name for it in cls.__attrs_attrs__)
@@ -267,7 +268,7 @@ def _is_mutable(value: Any) -> bool:
         return True
     if isinstance(value, Struct):
         return not value.__struct_config__.frozen
-    if json.is_model(cls):
+    if is_model(cls):
         return not cls.model_config.get("frozen")
     has_attributes = hasattr(value, "__dict__") or _fields(cls) is not None
     return cls.__hash__ is None or (cls.__eq__ is object.__eq__ and has_attributes)

@@ -1,41 +1,78 @@
-"""JSON for the types that msgspec knows, and for pydantic's models, which is never imported."""
+"""JSON for the types that msgspec knows, and for pydantic's classes."""
 
+import re
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 
+from . import _pydantic as pydantic
 
-def is_model(cls: Any) -> bool:
-    return hasattr(cls, "model_validate_json")
+# Other messages of msgspec can quote the payload, such as those for an enum or from __post_init__.
+_HARMLESS = re.compile(
+    r"Expected `|Object missing required field|Invalid (RFC3339|ISO8601|UUID|base64|decimal)"
+)
+_PLACE = re.compile(r" - at `(key` in `)?\$[\w.\[\]-]*`$")
 
 
-def _encode_model(value: Any) -> msgspec.Raw:
-    if not is_model(type(value)):
+class _ModelError(msgspec.ValidationError):
+    """Its message does not quote the payload."""
+
+
+def _encode_other(value: Any) -> msgspec.Raw:
+    if not pydantic.is_model(type(value)):
         raise TypeError(f"JSON cannot store an object of the class {type(value).__name__}")
-    return msgspec.Raw(value.model_dump_json(by_alias=True, round_trip=True, warnings=False))
+    return msgspec.Raw(pydantic.dump(value))
 
 
 def _decode_model(cls: Any, payload: bytes) -> Any:
     try:
         return cls.model_validate_json(payload)
-    except ValueError as error:
-        found: Any = error
-        problems = [f"{it['msg']} at `{'.'.join(map(str, it['loc']))}`" for it in found.errors()]
-    # pydantic's own error would put the payload into logs.
-    raise msgspec.ValidationError("; ".join(problems))
+    except Exception as error:
+        problem = pydantic.describe(cls, error)
+    # As a cause, pydantic's own error would put the payload into logs.
+    raise _ModelError(problem)
 
 
 def _convert(cls: Any, value: Any) -> Any:
-    return _decode_model(cls, encode(value)) if is_model(cls) else value
+    return _decode_model(cls, encode(value)) if pydantic.is_model(cls) else value
 
 
-encode: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=_encode_model).encode
+encode: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=_encode_other).encode
 decode: Callable[[bytes | str], Any] = msgspec.json.decode
 
 
 def decoder(cls: Any) -> Callable[[bytes], Any]:
     """Raises TypeError or NameError if JSON cannot store this type."""
-    if is_model(cls):
+    try:
+        hash(cls)
+    except TypeError:
+        return _decoder(cls)
+    return _cached_decoder(cls)
+
+
+def _decoder(cls: Any) -> Callable[[bytes], Any]:
+    if pydantic.is_model(cls):
         return lambda payload: _decode_model(cls, payload)
-    return msgspec.json.Decoder(cls, dec_hook=_convert).decode
+    decode_typed = msgspec.json.Decoder(cls, dec_hook=_convert).decode
+    has_fields = any(map(pydantic.is_dataclass, pydantic.classes_in(cls)))
+
+    def decode_payload(payload: bytes) -> Any:
+        try:
+            data = decode_typed(payload)
+        except msgspec.ValidationError as error:
+            is_own = isinstance(error.__cause__ or error, _ModelError)
+            if is_own or (not error.__cause__ and _HARMLESS.match(str(error))):
+                raise
+            place = _PLACE.search(str(error))
+        else:
+            if has_fields:
+                pydantic.fill_defaults(data)
+            return data
+        raise msgspec.ValidationError(f"Invalid value{place[0] if place else ''}")
+
+    return decode_payload
+
+
+_cached_decoder = lru_cache(maxsize=1024)(_decoder)
