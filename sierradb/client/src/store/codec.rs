@@ -88,7 +88,17 @@ impl<E> ObservedCodec<E> {
 }
 
 pub(super) fn decode_error(stream: &str, version: u64, error: &BoxError) -> Error {
+    let error = without_content(error);
     Error::invalid(format!(
         "failed to decode version {version} of stream {stream:?} ({error}): change the enum of events, or convert the event with Upgrades"
     ))
+}
+
+/// Describes an error of decoding. Most messages of serde would put a value of the payload into logs.
+pub(super) fn without_content(error: &BoxError) -> String {
+    #[cfg(feature = "json")]
+    if let Some(error) = error.downcast_ref() {
+        return super::json::without_content(error);
+    }
+    error.to_string()
 }

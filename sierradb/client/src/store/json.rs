@@ -94,6 +94,15 @@ fn unreadable(shape: &Shape, error: &BoxError) -> BoxError {
     }
 }
 
+/// Returns the message of an error, unless it can quote the payload.
+pub(super) fn without_content(error: &Error) -> String {
+    let text = error.to_string();
+    if !error.is_data() || [NOT_AN_ENUM, "missing field"].iter().any(|it| text.starts_with(it)) {
+        return text;
+    }
+    format!("a value does not fit its type at line {} column {}", error.line(), error.column())
+}
+
 fn describe(path: &str) -> String {
     path.strip_prefix('.').map_or_else(|| "the value".to_owned(), |it| format!("`{it}`"))
 }

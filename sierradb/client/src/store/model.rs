@@ -4,7 +4,7 @@ use sierradb_protocol::ExpectedVersion;
 use sierradb_protocol::reply::RowBatch;
 
 use super::Store;
-use super::codec::decode_error;
+use super::codec::{decode_error, without_content};
 use super::error::{BoxError, Error};
 use super::event::decode_payload;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
@@ -132,7 +132,10 @@ impl<S, E> Model<S, E> {
                         state = saved;
                     }
                 }
-                Err(error) => tracing::warn!(stream, %error, "failed to decode a snapshot"),
+                Err(error) => {
+                    let error = without_content(&error);
+                    tracing::warn!(stream, %error, "failed to decode a snapshot");
+                }
             }
         }
         while let Some(event) = replay.next().await? {

@@ -118,15 +118,17 @@ impl<E> Codec<E> for Upgrades<E> {
         }
         let (mut name, mut payload) = (event_type, Cow::Borrowed(payload));
         for Step { new, change } in self.chain(event_type) {
+            // The application's error is not passed on, because it can quote the payload.
+            let failed = |_| format!("the upgrade of {name:?} has returned an error");
             match change {
                 Change::Name => {}
                 #[cfg(feature = "json")]
                 Change::Json(change) => {
                     let old = serde_json::from_slice(super::json::or_empty(&payload))?;
-                    payload = serde_json::to_vec(&change(old)?)?.into();
+                    payload = serde_json::to_vec(&change(old).map_err(failed)?)?.into();
                 }
                 Change::Data(change) => {
-                    let data = change(self.decode_known(name, &payload)?)?;
+                    let data = change(self.decode_known(name, &payload)?).map_err(failed)?;
                     let (found, encoded) = self.codec.encode(&data)?;
                     if found != *new {
                         let problem = format!("the upgrade of {name:?} returns {found:?}");

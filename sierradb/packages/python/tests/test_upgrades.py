@@ -1,6 +1,7 @@
 """Upgrades, codecs and erasures, in combination."""
 
 import json
+import traceback
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -60,6 +61,13 @@ class UpgradesTest(StoreTestCase):
         for upgrade in (dict, lambda _: None, lambda old: old["missing"], lambda _: Paid("1")):
             store = self.connect(upgrades={"Old": (Paid, upgrade)})
             self.assertRaisesRegex(Invalid, "version 0 of stream 'a'", store.load, account, "a")
+
+    def test_the_error_of_an_upgrade_does_not_quote_the_payload(self) -> None:
+        self.store.call("EAPPEND", "a", "Old", "PAYLOAD", '"private"')
+        store = self.connect(upgrades={"Old": (Paid, lambda old: Paid(int(old)))})
+        with self.assertRaisesRegex(Invalid, "ValueError at .*test_upgrades") as caught:
+            store.load(account, "a")
+        self.assertNotIn("private", "".join(traceback.format_exception(caught.exception)))
 
     def test_a_pickle_codec_works_with_upgrades_and_erasures(self) -> None:
         upgrades = {"Credited": (Paid, lambda old: Paid(old.cents // 100))}

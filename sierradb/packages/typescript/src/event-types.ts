@@ -4,6 +4,7 @@
 
 import { check, checkCallback, isPlain, many } from "./checks.js";
 import { copyPayload } from "./codec.js";
+import { errorType, Invalid } from "./errors.js";
 import { fromJson, toJson, type Doubt } from "./json.js";
 import type { Text } from "./link.js";
 import { Schema } from "./schema.js";
@@ -91,7 +92,12 @@ export class EventTypes {
     let type = stored;
     for (; upgrade; upgrade = this.#upgrades.get((type = upgrade.target))) {
       if (type !== stored) this.#known?.get(type)?.validate(data);
-      if (upgrade.convert) data = upgrade.convert(data);
+      try {
+        if (upgrade.convert) data = upgrade.convert(data);
+      } catch (error) {
+        // The error is not passed on, because it can quote the data.
+        throw new Invalid(`the upgrade of ${type} has thrown ${errorType(error)}`);
+      }
       if (data instanceof Promise) data.catch(() => {}); // A rejection would end the process.
       check(data !== undefined && !(data instanceof Promise), `the upgrade of ${type} must return the data, not a promise`);
     }

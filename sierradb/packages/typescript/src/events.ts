@@ -62,7 +62,7 @@ export function decodeData(types: EventTypes, stream: string, version: number, t
     return types.decode(stream, type, payload);
   } catch (cause) {
     const problem = `failed to decode version ${version} of stream '${stream}' (${messageOf(cause)})`;
-    throw new Invalid(`${problem}: convert it with an upgrade or a codec, or leave its type out of \`events\` of connect`, { cause });
+    throw new Invalid(`${problem}: convert it with an upgrade or a codec, or let its schema accept all stored events`, { cause });
   }
 }
 

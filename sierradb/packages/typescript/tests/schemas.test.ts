@@ -160,3 +160,10 @@ test("an erasure notice reaches no codec, schema or upgrade", async () => {
     assert.deepEqual([notice.type, notice.erasedIds.length, notice.data !== undefined], [type, 1, hasData]);
   }
 });
+
+test("the error of an upgrade does not quote the payload", async () => {
+  await plain.append("quoted", { type: "Old", data: "private" });
+  await using store = await connect(server.address, { upgrades: { Old: ["New", (old: string) => BigInt(old)] } });
+  const isSilent = (error: unknown): boolean => /Old has thrown SyntaxError/.test(`${error}`) && !inspect(error).includes("private");
+  await assert.rejects(store.read("quoted").toArray(), isSilent);
+});

@@ -254,3 +254,15 @@ proptest! {
         prop_assert_eq!(encode_state(&guest).is_ok(), are_distinct);
     }
 }
+
+#[test]
+fn a_decoding_error_does_not_quote_the_payload() {
+    let upgrades = crate::store::Upgrades::<Shop>::new(Json)
+        .upgrade("Old", "Weighed", |old| Err(old.to_string().into()));
+    for (name, expected) in [("Moved", "line 1 column"), ("Old", "the upgrade of")] {
+        let error = upgrades.decode(name, br#"["private"]"#).unwrap_err();
+        let text = crate::store::codec::decode_error("a", 0, &error).to_string();
+        assert!(text.contains(expected), "{text}");
+        assert!(!text.contains("private"), "{text}");
+    }
+}

@@ -1,5 +1,6 @@
 """The application's event types: their codec, and the upgrades of old types to current ones."""
 
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -105,10 +106,7 @@ class EventTypes:
         for step in steps:
             if not self._is_custom:
                 data = json.decode((payload or b"{}") if data is None else json.encode(data))
-            try:
-                data = step(data)
-            except Exception as error:
-                raise Invalid(f"the upgrade of {old} raised {type(error).__name__}") from error
+            data = _apply(old, step, data)
             if data is None:
                 raise Invalid(f"the upgrade of {old} returned None instead of the new data")
         if self._is_custom and (name not in self._decoders or name in self.names_of(data)):
@@ -117,3 +115,13 @@ class EventTypes:
         if name in self._validated:
             pydantic.validate_dataclasses(data)
         return data
+
+
+def _apply(old: str, step: Callable[[Any], object], data: Any) -> object:
+    try:
+        return step(data)
+    except Exception as error:
+        frame = traceback.extract_tb(error.__traceback__)[:2][-1]
+        problem = f"{type(error).__name__} at {frame.filename}:{frame.lineno}"
+    # As a cause, the error could put the payload into logs.
+    raise Invalid(f"the upgrade of {old} raised {problem}")
