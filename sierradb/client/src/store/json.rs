@@ -1,6 +1,7 @@
 //! Stores the variants of a serde enum as events with JSON payloads.
 
 mod aliases;
+mod integers;
 mod shape;
 
 use serde::de::value::StrDeserializer;
@@ -15,6 +16,7 @@ use super::codec::Codec;
 use super::error::BoxError;
 use super::event::NOTICE_TYPE;
 use super::event_types::EventTypes;
+pub(super) use integers::LargeIntegers;
 use shape::Shape;
 
 const NOT_AN_ENUM: &str = "the events must be an enum without #[serde(tag)] or #[serde(untagged)]: change it, or use another codec";

@@ -64,6 +64,8 @@ impl<E> Upgrades<E> {
     }
 
     /// Changes the JSON payloads of the type `old`, and reads the results as those of `new`.
+    ///
+    /// `change` sees an integer of more than 64 bits as an approximate float. It keeps its digits if it is only moved.
     #[cfg(feature = "json")]
     pub fn upgrade(
         self,
@@ -124,8 +126,9 @@ impl<E> Codec<E> for Upgrades<E> {
                 Change::Name => {}
                 #[cfg(feature = "json")]
                 Change::Json(change) => {
-                    let old = serde_json::from_slice(super::json::or_empty(&payload))?;
-                    payload = serde_json::to_vec(&change(old).map_err(failed)?)?.into();
+                    let (old, integers) =
+                        super::json::LargeIntegers::parse(super::json::or_empty(&payload))?;
+                    payload = integers.write(&change(old).map_err(failed)?)?.into();
                 }
                 Change::Data(change) => {
                     let data = change(self.decode_known(name, &payload)?).map_err(failed)?;

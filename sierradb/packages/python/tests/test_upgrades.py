@@ -1,5 +1,6 @@
 """Upgrades, codecs and erasures, in combination."""
 
+import copy
 import json
 import traceback
 from dataclasses import dataclass
@@ -50,6 +51,13 @@ class UpgradesTest(StoreTestCase):
         }
         store = self.connect(codec=Codec({"Exact": Decimal}), upgrades=upgrades)
         self.assertEqual([it.data for it in store.read("a")], [Decimal(digits), Decimal(70)])
+
+    def test_an_upgrade_keeps_the_digits_of_numbers_that_it_passes_on(self) -> None:
+        numbers = ["1234567890.123456789012", "12.30", str(2**128 - 1)]
+        self.store.call("EAPPEND", "a", "Old", "PAYLOAD", f"[{','.join(numbers)}]")
+        upgrades = {"Old": ("Next", copy.deepcopy), "Next": ("New", lambda it: [*it, it[1] * 2])}
+        store = self.connect(codec=Codec({"New": list[Decimal]}), upgrades=upgrades)
+        self.assertEqual(list(map(str, next(store.read("a")).data)), [*numbers, "24.6"])
 
     def test_invalid_upgrades_are_refused_by_connect(self) -> None:
         for upgrades in ({"A": "B", "B": "A"}, {"Paid": Paid}, {"A": "B"}, {"A": (Paid, 1)}, [1]):

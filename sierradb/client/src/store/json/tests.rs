@@ -266,3 +266,19 @@ fn a_decoding_error_does_not_quote_the_payload() {
         assert!(!text.contains("private"), "{text}");
     }
 }
+
+#[test]
+fn an_upgrade_keeps_the_large_integers_that_it_moves() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Ids {
+        New(String, i128, u128, u128, u128, f64),
+    }
+    let upgrades = crate::store::Upgrades::new(Json).upgrade("Old", "New", |mut old| {
+        old.as_array_mut().ok_or("no array")?.swap(2, 3);
+        Ok(old)
+    });
+    let (min, max, float) = (i128::MIN, u128::MAX, 2_f64.powi(128));
+    let payload = format!(r#"["\"{max}",{min},{max},{},{max},{float:e}]"#, max - 1);
+    let expected = Ids::New(format!("\"{max}"), min, max - 1, max, max, float);
+    assert_eq!(upgrades.decode("Old", payload.as_bytes()).unwrap(), Some(expected));
+}

@@ -20,7 +20,26 @@ class _ModelError(msgspec.ValidationError):
     """Its message does not quote the payload."""
 
 
+class _Number(float):
+    """A float that is written with the digits that it was read from."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return self.text
+
+
+def _number(text: str) -> float:
+    if repr(plain := float(text)) == text:
+        return plain
+    number = _Number(text)
+    number.text = text
+    return number
+
+
 def _encode_other(value: Any) -> msgspec.Raw:
+    if isinstance(value, _Number):
+        return msgspec.Raw(value.text)
     if not pydantic.is_model(type(value)):
         raise TypeError(f"JSON cannot store an object of the class {type(value).__name__}")
     return msgspec.Raw(pydantic.dump(value))
@@ -41,6 +60,7 @@ def _convert(cls: Any, value: Any) -> Any:
 
 encode: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=_encode_other).encode
 decode: Callable[[bytes | str], Any] = msgspec.json.decode
+decode_exactly: Callable[[bytes], Any] = msgspec.json.Decoder(float_hook=_number).decode
 
 
 def decoder(cls: Any) -> Callable[[bytes], Any]:

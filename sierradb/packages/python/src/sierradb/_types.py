@@ -105,7 +105,8 @@ class EventTypes:
             raise Invalid(f"the codec returns None for {old}: let it return the data to upgrade")
         for step in steps:
             if not self._is_custom:
-                data = json.decode((payload or b"{}") if data is None else json.encode(data))
+                text = (payload or b"{}") if data is None else json.encode(data)
+                data = json.decode_exactly(text)
             data = _apply(old, step, data)
             if data is None:
                 raise Invalid(f"the upgrade of {old} returned None instead of the new data")
