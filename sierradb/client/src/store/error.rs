@@ -47,9 +47,9 @@ pub enum Error {
     /// The write may be stored, now or later. Repeat the call with `id`, which only [`call`](super::Store::call) lacks.
     #[non_exhaustive]
     OutcomeUnknown { message: String, code: Option<ErrorCode>, id: Option<String> },
-    /// A load needs erased or trimmed events of `stream`.
+    /// A load needs events of `stream` that are erased, or trimmed if `is_trimmed` is true.
     #[non_exhaustive]
-    Removed { message: String, stream: String },
+    Removed { message: String, stream: String, is_trimmed: bool },
     /// The database was restored or replaced. Rebuild what was derived from its events, and connect again.
     #[non_exhaustive]
     DatabaseChanged { message: String },

@@ -87,7 +87,7 @@ impl<S, E> Model<S, E> {
         store: &Store<E>,
         stream: &str,
     ) -> Result<(S, Option<u64>), Error> {
-        let mut replay = Replay::new(&store.scope, stream);
+        let mut replay = Replay::new(&store.scope, stream, self);
         let snapshots = match (&self.format, self.erased) {
             (Some(format), None) => Snapshots::read(&store.scope, stream, format.schema).await?,
             (Some(format), Some(_)) => {
@@ -104,7 +104,7 @@ impl<S, E> Model<S, E> {
                 Err(error @ Error::Removed { .. }) => snapshots.accept_outdated().ok_or(error)?,
                 state => break 'replayed state?,
             };
-            replay = Replay::new(&store.scope, stream);
+            replay = Replay::new(&store.scope, stream, self);
             self.replay(store, &mut replay, Some(outdated)).await?
         };
         if let Some(last) = replay.last.filter(|_| replay.applied >= SNAPSHOT_INTERVAL) {
@@ -169,6 +169,9 @@ impl<S, E> Model<S, E> {
 struct Replay<'a> {
     scope: &'a KeyedSession,
     stream: &'a str,
+    /// The model's name for its snapshots.
+    schema: Option<&'static str>,
+    accepts_erased: bool,
     page: std::vec::IntoIter<(LastEvent, LoadedEvent)>,
     has_more: bool,
     last: Option<LastEvent>,
@@ -176,8 +179,17 @@ struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    fn new(scope: &'a KeyedSession, stream: &'a str) -> Self {
-        Self { scope, stream, page: Vec::new().into_iter(), has_more: true, last: None, applied: 0 }
+    fn new<S, E>(scope: &'a KeyedSession, stream: &'a str, model: &Model<S, E>) -> Self {
+        Self {
+            scope,
+            stream,
+            schema: model.format.as_ref().map(|it| it.schema),
+            accepts_erased: model.erased.is_some(),
+            page: Vec::new().into_iter(),
+            has_more: true,
+            last: None,
+            applied: 0,
+        }
     }
 
     fn version(&self) -> Option<u64> {
@@ -216,7 +228,13 @@ impl<'a> Replay<'a> {
         words.arg(("COUNT", PAGE_EVENTS, "FIELDS", fields.len(), fields));
         let page = RowBatch::read(&self.scope.request(words, self.stream).await?, FIELDS)?;
         if page.trimmed > trimmed_max {
-            return Err(self.removed_error("trimmed events that no usable snapshot covers: match"));
+            // An erasure of the stream also removes the snapshot that covered the trimmed events.
+            return Err(match events_with_ids(page)?.into_iter().next() {
+                Some((_, event)) if event.is_erased && !self.accepts_erased => {
+                    self.erased_error(event.stream_version)
+                }
+                _ => self.trimmed_error(),
+            });
         }
         Ok(page)
     }
@@ -237,18 +255,22 @@ impl<'a> Replay<'a> {
     }
 
     fn erased_error(&self, version: u64) -> Error {
-        self.removed_error(&format!(
-            "an erased event at version {version}: give the model an `erased` function, or match"
-        ))
+        let stream = self.stream.to_owned();
+        let message = format!(
+            "stream {stream:?} has an erased event at version {version}: give the model an `erased` function, match Removed and treat the entity as deleted, or use read to get the remaining events"
+        );
+        Error::Removed { message, stream, is_trimmed: false }
     }
 
-    fn removed_error(&self, problem: &str) -> Error {
-        Error::Removed {
-            message: format!(
-                "stream {:?} has {problem} Removed and treat the entity as deleted, or use read to get the remaining events",
-                self.stream
-            ),
-            stream: self.stream.to_owned(),
-        }
+    fn trimmed_error(&self) -> Error {
+        let stream = self.stream.to_owned();
+        let missing = match self.schema {
+            Some(schema) => format!("no usable snapshot {schema:?} covers them"),
+            None => "the model has no snapshots".to_owned(),
+        };
+        let message = format!(
+            "stream {stream:?} has trimmed events, and {missing}: load it with a model whose snapshot still exists, or use read to get the remaining events"
+        );
+        Error::Removed { message, stream, is_trimmed: true }
     }
 }

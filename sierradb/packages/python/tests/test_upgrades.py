@@ -121,6 +121,18 @@ class UpgradesTest(StoreTestCase):
             self.assertEqual(self.store.load(model, "a"), (100, 99))
         self.assert_one(warnings, "older than an erasure")
 
+    def test_a_load_tells_a_trim_from_an_erasure(self) -> None:
+        self.store.append("a", [Paid(1)] * 2)
+        self.store.call("ETRIM", "a", "BEFORE", 1)
+        model = Model(int, add, snapshot="new")
+        with self.assertRaisesRegex(Removed, "snapshot 'new'") as caught:
+            self.store.load(model, "a")
+        self.assertTrue(caught.exception.is_trimmed)
+        self.store.erase("a")
+        with self.assertRaisesRegex(Removed, "version 1 .* as deleted") as caught:
+            self.store.load(model, "a")
+        self.assertFalse(caught.exception.is_trimmed)
+
     def test_a_user_who_cannot_see_erasures_loads_without_snapshots(self) -> None:
         warnings = warnings_of(self)
         self.store.call("ACL", "SETUSER", "u", "on", ">p", "~a", "~snapshot-a", "+@all")

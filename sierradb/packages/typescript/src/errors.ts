@@ -69,9 +69,11 @@ export class Closed extends SierraError {
 }
 
 /** A load needs events of `stream` that are erased or trimmed. */
-export class Removed extends SierraError<{ stream: string }> {
+export class Removed extends SierraError<{ stream: string; isTrimmed?: boolean }> {
   override readonly name = "Removed";
   declare readonly stream: string;
+  /** Whether the events are trimmed, so that the entity may still exist. */
+  declare readonly isTrimmed?: boolean;
 }
 
 /** The group will not handle the write until `stream` is retried. */

@@ -15,7 +15,7 @@ import type { AnyEvent, Loaded, Model } from "./types.js";
 // Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
 const FIELDS = ["FIELDS", "2", "event_name", "payload"];
 const FIELDS_WITH_ID = ["FIELDS", "3", "event_name", "payload", "event_id"];
-const IF_REMOVED = "catch Removed and treat the entity as deleted, or use read to get the remaining events";
+const OR_READ = "or use read to get the remaining events";
 
 export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
   checkName("a stream's name", stream);
@@ -59,7 +59,9 @@ async function replay<S, E extends AnyEvent>(
     const words = ["ESCAN", stream, first, "+", ...keyWords(key), "COUNT", limits.PAGE_EVENTS, ...fields];
     const { events, trimmed = 0, has_more } = await client.request<Page<[Text, Buffer | null, Text?]>>(words, options);
     if (trimmed > (start ? 1 : 0)) {
-      throw new Removed(`stream '${stream}' has trimmed events that no usable snapshot covers: ${IF_REMOVED}`, { stream });
+      // An erasure of the stream also removes the snapshot that covered the trimmed events.
+      if (events[0] && !events[0][1] && !model.erased) throw erasedError(stream, first + trimmed);
+      throw trimmedError(stream, model.snapshot);
     }
     if (start && !trimmed) {
       const [, payload, id] = events.shift() ?? [];
@@ -72,10 +74,7 @@ async function replay<S, E extends AnyEvent>(
       const stored = name.toString();
       const type = client.types.newest(stored);
       if (!payload) {
-        if (!model.erased) {
-          const problem = `version ${version} of stream '${stream}' is erased`;
-          throw new Removed(`${problem}: give the model a function \`erased\`, or ${IF_REMOVED}`, { stream });
-        }
+        if (!model.erased) throw erasedError(stream, version);
         state = model.erased(state, type);
         continue;
       }
@@ -88,4 +87,15 @@ async function replay<S, E extends AnyEvent>(
     }
     if (!has_more) return { state, version, eventId };
   }
+}
+
+function erasedError(stream: string, version: number): Removed {
+  const remedy = `give the model a function \`erased\`, catch Removed and treat the entity as deleted, ${OR_READ}`;
+  return new Removed(`version ${version} of stream '${stream}' is erased: ${remedy}`, { stream, isTrimmed: false });
+}
+
+function trimmedError(stream: string, snapshot?: string): Removed {
+  const missing = snapshot === undefined ? "the model has no snapshots" : `no usable snapshot '${snapshot}' covers them`;
+  const remedy = `load it with a model whose snapshot still exists, ${OR_READ}`;
+  return new Removed(`stream '${stream}' has trimmed events, and ${missing}: ${remedy}`, { stream, isTrimmed: true });
 }

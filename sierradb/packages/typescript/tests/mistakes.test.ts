@@ -83,6 +83,9 @@ test("an outdated snapshot is used with a warning if the stream is trimmed", asy
   for (let load = 0; load < 2; load++) assert.equal((await store.load(living, "trimmed")).state, 100);
   logger.expect(/snapshot from before an erasure/);
   await assert.rejects(store.load({ ...living, snapshot: "other" }, "trimmed"), Removed);
+  await assert.rejects(store.load({ ...living, snapshot: "other" }, "trimmed"), { isTrimmed: true, message: /snapshot 'other'/ });
+  await store.erase("trimmed");
+  await assert.rejects(store.load({ ...living, erased: undefined }, "trimmed"), { isTrimmed: false, message: /version 10 / });
 });
 
 test("a user without ESINFO loads a model with erased without snapshots", async () => {

@@ -89,7 +89,11 @@ class _StreamError(Error):
 
 
 class Removed(_StreamError):
-    """A load needs events of `stream` that are erased or trimmed."""
+    """A load needs events of `stream` that are erased, or trimmed if `is_trimmed` is true."""
+
+    def __init__(self, message: str, *, stream: str = "", is_trimmed: bool = False) -> None:
+        super().__init__(message, stream=stream)
+        self.is_trimmed = is_trimmed
 
 
 class Parked(_StreamError):

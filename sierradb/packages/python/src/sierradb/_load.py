@@ -14,9 +14,6 @@ from ._values import Loaded, Model, S
 # Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
 _FIELDS = (b"FIELDS", b"2", b"event_name", b"payload")
 _FIELDS_WITH_ID = (b"FIELDS", b"3", b"event_name", b"payload", b"event_id")
-_IF_REMOVED = (
-    "catch Removed and treat the entity as deleted, or use read to get the remaining events"
-)
 
 
 async def load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
@@ -58,15 +55,15 @@ async def _replay(
                 return None
             start = None
         if trimmed:
-            message = f"stream {stream!r} has trimmed events that no usable snapshot covers"
-            raise Removed(f"{message}: {_IF_REMOVED}", stream=stream)
+            # An erasure of the stream also removes the snapshot that covered the trimmed events.
+            if rows and rows[0][1] is None and model.erased is None:
+                raise _erased(stream, version + trimmed + 1)
+            raise _trimmed(stream, model.snapshot)
         for row in rows:
             version += 1
             if row[1] is None:
                 if model.erased is None:
-                    problem = f"version {version} of stream {stream!r} is erased"
-                    advice = f"give the model an `erased` function, {_IF_REMOVED}"
-                    raise Removed(f"{problem}: {advice}", stream=stream)
+                    raise _erased(stream, version)
                 state = model.erased(state, client.types.current_name(row[0].decode()))
                 continue
             try:
@@ -83,3 +80,23 @@ async def _replay(
             event_id = rows[-1][2]
         if not page[b"has_more"]:
             return Snapshot(state, version, event_id)
+
+
+def _erased(stream: str, version: int) -> Removed:
+    return Removed(
+        f"version {version} of stream {stream!r} is erased: give the model an `erased` function, "
+        "catch Removed and treat the entity as deleted, or use read to get the remaining events",
+        stream=stream,
+    )
+
+
+def _trimmed(stream: str, snapshot: str | None) -> Removed:
+    missing = "the model has no snapshots"
+    if snapshot is not None:
+        missing = f"no usable snapshot {snapshot!r} covers them"
+    return Removed(
+        f"stream {stream!r} has trimmed events, and {missing}: load it with a model whose "
+        "snapshot still exists, or use read to get the remaining events",
+        stream=stream,
+        is_trimmed=True,
+    )
