@@ -14,7 +14,6 @@ pub(super) enum Warning {
     NarrowGroup,
     OutdatedSnapshot,
     QueryOfOwnEvent,
-    TrimmedProjection,
     UncheckedSnapshot,
     UnsavedState,
 }

@@ -113,6 +113,7 @@ class Projector {
   #positionFailures = 0;
   #pageFailures = 0;
   #unsavedCount = 0;
+  #hasWarnedOfTrim = false;
 
   constructor(private readonly source: Source, private readonly supervisor: Supervisor, private readonly commit: Commit) {}
 
@@ -135,6 +136,7 @@ class Projector {
     if (position !== this.#position) {
       // Any other mark is from a process that has won, or from a rebuild.
       this.#cursor = position === last?.position ? last.cursor : position || 0;
+      if (position < this.#position) this.#hasWarnedOfTrim = false;
       this.#position = position;
       this.#pageFailures = this.#unsavedCount = 0;
     } else if (last?.failure) {
@@ -162,9 +164,10 @@ class Projector {
     for (const due = performance.now() + limits.MARK_INTERVAL_MS; !supervisor.isStopping && performance.now() < due; ) {
       const page = await supervisor.request<OrderedPage>(["EALL", this.#cursor, ...rest], { block });
       if (supervisor.isStopping) return;
-      if (page.trimmed) {
-        const remedy = "if its filter matches them, the read model lacks them. Trim only what it has applied";
-        client.warnings.once("trimmed", "", "a projection has passed trimmed events", remedy);
+      if (page.trimmed && !this.#hasWarnedOfTrim) {
+        this.#hasWarnedOfTrim = true;
+        const remedy = "if a trim or retention rule covers its own, its read model may lack them";
+        client.logger.warn("a projection has passed trimmed events, which may belong to other streams", remedy);
       }
       let events: OrderedEvent[];
       try {

@@ -78,7 +78,7 @@ test("a foreign, malformed or unsaved mark stops the worker", async () => {
   assert.equal(commits, 2);
 });
 
-test("trimmed events warn once, and snapshots are neither applied nor waited for", async () => {
+test("trimmed events warn once for each rebuild, and snapshots are neither applied nor waited for", async () => {
   await store.append("trimmed", [event, event]);
   await store.call("ETRIM", "trimmed", "BEFORE", 1);
   const receipt = await store.append("snapshot-trimmed", Array(20).fill({ type: "Snapshot", data: 1 }));
@@ -90,4 +90,8 @@ test("trimmed events warn once, and snapshots are neither applied nor waited for
   await view.wait("latest");
   assert.deepEqual([table.versions, worker.isHealthy], [[1], true]);
   logger.expect(/trimmed events/);
+  await view.wait(await store.append("trimmed", event));
+  table.mark = null;
+  await view.wait("latest");
+  logger.expect(/trimmed events.*other streams/);
 });

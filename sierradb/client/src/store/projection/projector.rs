@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use sierradb_protocol::Position;
 
-use super::{NAME, Source, cursor_after, position_of};
+use super::{Source, cursor_after, position_of};
 use crate::group::milliseconds;
 use crate::store::error::Error;
 use crate::store::event::RawEvent;
@@ -16,7 +16,6 @@ use crate::store::limits::{MARK_INTERVAL, PAGE_EVENTS, UNSAVED_MARKS_MAX, WORKER
 use crate::store::read::OrderedPage;
 use crate::store::router::Target;
 use crate::store::session::words;
-use crate::store::warnings::Warning;
 use crate::system::Stopwatch;
 
 /// Decodes events, and passes them to the application with the old and the new mark.
@@ -38,6 +37,8 @@ pub(super) struct Projector {
     /// The failures of `commit` at this mark, and the calls in a row that have succeeded without moving it.
     failures: u32,
     unsaved: u32,
+    /// It is reset when a rebuild takes the mark back.
+    has_warned_of_trim: bool,
 }
 
 impl Projector {
@@ -52,6 +53,7 @@ impl Projector {
             cursor: cursor_after(None),
             failures: 0,
             unsaved: 0,
+            has_warned_of_trim: false,
         }
     }
 
@@ -133,6 +135,7 @@ impl Projector {
         };
         let position = self.source.parse_mark(mark.as_deref())?;
         if position != self.position {
+            self.has_warned_of_trim &= position > self.position;
             (self.position, self.cursor) = (position, cursor_after(position));
             (self.failures, self.unsaved) = (0, 0);
         }
@@ -141,16 +144,17 @@ impl Projector {
         Ok(())
     }
 
-    async fn read(&self) -> Result<OrderedPage, Error> {
+    async fn read(&mut self) -> Result<OrderedPage, Error> {
         let mut words = words!["EALL", &self.cursor, "ORDERED", "WITHPOSITION", "WHOLE"];
         words.arg((filter::into_arguments(&self.source.filter)?, "COUNT", PAGE_EVENTS));
         words.arg(("BLOCK", milliseconds(WORKER_BLOCK_TIME)));
         let session = &self.context.session;
         let reply = self.context.send(words, Target::Database, WORKER_BLOCK_TIME).await?;
         let page = OrderedPage::read(session, &reply)?;
-        if page.has_trimmed && session.warnings.is_first(Warning::TrimmedProjection, NAME) {
+        if page.has_trimmed && !self.has_warned_of_trim {
+            self.has_warned_of_trim = true;
             tracing::warn!(
-                "a projection has passed trimmed events, so its read model may lack them: check that no trim or retention rule covers its streams"
+                "a projection has passed trimmed events, which may belong to other streams: if a trim or retention rule covers its own, its read model may lack them"
             );
         }
         Ok(page)

@@ -132,6 +132,8 @@ class _ProjectionConsumer(Consumer):
         self._commit = commit
         self._cursor: Word = 0
         self._cursor_follows = ""  # the position of the last matching event before the cursor
+        self._position = ""  # that of the last mark
+        self._has_warned_of_trim = False
         self._failures = 0
         self._has_update_failed = False
         self._retry_at = 0.0
@@ -149,6 +151,9 @@ class _ProjectionConsumer(Consumer):
             return self._fail("read the mark of", error)
         self.worker.is_failing = self._has_update_failed
         position = self._projector.position_of(mark)
+        if position < self._position:  # a rebuild has begun
+            self._has_warned_of_trim = False
+        self._position = position
         if not self._check_last_commit(position):
             return None
         if position != self._cursor_follows:
@@ -206,10 +211,11 @@ class _ProjectionConsumer(Consumer):
                 words, block=limits.WORKER_BLOCK_SECONDS
             )
             self.worker.check_running()
-            if page.get(b"trimmed"):
-                self._client.warnings.once(
-                    "a projection has passed trimmed events, so its read model may lack them: "
-                    "keep events until all projections have them, and for as long as you rebuild"
+            if page.get(b"trimmed") and not self._has_warned_of_trim:
+                self._has_warned_of_trim = True
+                log.warning(
+                    "a projection has passed trimmed events, which may belong to other streams: "
+                    "if a trim or retention rule covers its own, its read model may lack them"
                 )
             if not all(Row.from_map(entry).is_snapshot for entry in page[b"events"]):
                 return page
@@ -228,5 +234,7 @@ class _ProjectionConsumer(Consumer):
     async def time_out(self, error: HandlerTimeout) -> Consumer:
         successor = _ProjectionConsumer(self.worker, self._projector, self._commit)
         successor._failures = self._failures
+        successor._position = self._position
+        successor._has_warned_of_trim = self._has_warned_of_trim
         successor._fail("update", error)
         return successor
