@@ -217,6 +217,13 @@ impl Error {
             ErrorCode::InvalidArg if message.contains("have different keys, but a write") => {
                 Self::Invalid { message: message + KEY_RULE_ADVICE, code }
             }
+            ErrorCode::InvalidArg
+                if message.starts_with("the position ")
+                    && message.contains("beyond the events") =>
+            {
+                let advice = "Rebuild what was derived from the events, and connect again";
+                Self::DatabaseChanged { message: format!("{message}. {advice}") }
+            }
             ErrorCode::Err | ErrorCode::NoProto | ErrorCode::InvalidArg | ErrorCode::ExecAbort => {
                 Self::Invalid { message, code }
             }
@@ -268,4 +275,16 @@ fn is_certificate_alert(error: &str) -> bool {
     error.split_once("received fatal alert: ").is_some_and(|(_, alert)| {
         ["Certificate", "UnknownCA", "DecryptError"].iter().any(|it| alert.contains(it))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_beyond_the_events_means_that_the_database_has_changed() {
+        let text = "the position 00 is beyond the events of this database: it comes from another";
+        let error = Error::from_error_reply(ErrorCode::InvalidArg, text.to_owned());
+        assert!(matches!(error, Error::DatabaseChanged { .. }), "{error:?}");
+    }
 }

@@ -190,12 +190,13 @@ struct Wait<'a> {
 
 impl Wait<'_> {
     async fn run(&mut self, target: Option<Position>) -> Result<(), Error> {
+        let is_latest = target.is_none();
         let target = match target {
-            Some(target) => target,
-            None => match self.find("LATEST".to_owned(), Some("REV")).await? {
-                Some(newest) => position_of(&newest)?,
-                None => return Ok(()),
-            },
+            Some(target) => Some(target),
+            None => {
+                let newest = self.find("LATEST".to_owned(), Some("REV")).await?;
+                newest.as_ref().map(position_of).transpose()?
+            }
         };
         // With a filter, the mark may never reach the target. So it is compared with the next matching event.
         let (mut missing, mut pause) = (None, MARK_POLL_MIN);
@@ -203,12 +204,16 @@ impl Wait<'_> {
             if let Some(mark) = self.read_mark().await?
                 && mark >= missing
             {
-                if mark >= Some(target) {
+                if is_latest && mark > target {
+                    // The server refuses the mark if it has lost that event.
+                    self.find(cursor_after(mark), None).await?;
+                }
+                if mark >= target {
                     return Ok(());
                 }
                 let Some(next) = self.find(cursor_after(mark), None).await? else { return Ok(()) };
                 (missing, pause) = (Some(position_of(&next)?), MARK_POLL_MIN);
-                if missing > Some(target) {
+                if missing > target {
                     return Ok(());
                 }
                 self.stream = next.stream;

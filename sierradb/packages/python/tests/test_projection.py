@@ -2,6 +2,9 @@
 
 from support import Paid, StoreTestCase, warnings_of
 
+from sierradb import DatabaseChanged, connect
+from sierradb.testing import Server
+
 
 class ProjectionTest(StoreTestCase):
     def test_trimmed_events_warn_once_for_each_projection_and_rebuild(self) -> None:
@@ -17,3 +20,14 @@ class ProjectionTest(StoreTestCase):
                     view.wait("latest")
                     view.wait(self.store.append("a", Paid(1)))
                     self.assert_one(warnings, "trimmed events.*other streams")
+
+    def test_a_position_that_the_database_lacks_means_that_it_has_changed(self) -> None:
+        self.store.append("a", Paid(1))
+        lost = self.enterContext(Server(key_rule="single"))
+        with connect(lost.address, events=[Paid]) as other:
+            position = other.append("a", [Paid(1)] * 2).position
+        mark = f"{self.store.database_id}:{position}"
+        for prefix in ("a", "nothing"):
+            view = self.store.projection(prefix=prefix, position=lambda: mark)
+            self.assertRaises(DatabaseChanged, view.wait, "latest")
+        self.assertRaises(DatabaseChanged, list, self.store.read_all(after=position))

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { Socket } from "node:net";
 import { ErrorReply, RedisClient, RESP_TYPES } from "@redis/client";
 import type { Address } from "./address.js";
-import { Conflict, Denied, DuplicateId, Invalid, NotFound, OutcomeUnknown, Unavailable } from "./errors.js";
+import { Conflict, DatabaseChanged, Denied, DuplicateId, Invalid, NotFound, OutcomeUnknown, Unavailable } from "./errors.js";
 import { KEEP_ALIVE_MS, SILENCE_STEP_MAX_MS, SILENCE_STEP_MS } from "./limits.js";
 import type { Expect, Version } from "./types.js";
 
@@ -162,6 +162,9 @@ function fromReply(reply: string): Error {
   if (code === "INVALIDARG" && text.includes("have different keys, but a write")) {
     const advice = "Choose single if one write must span streams and one leader is enough, and otherwise the default";
     return new Invalid(`${text}. ${advice}. The rule is permanent: see sierradb/docs/guide/keys.md`, { code });
+  }
+  if (code === "INVALIDARG" && /^the position \w+ is beyond the events/.test(text)) {
+    return new DatabaseChanged(`${text}. Rebuild what was derived from the events, and connect again`, { code });
   }
   const isTemporary = /^(TRYAGAIN|CLUSTERDOWN|MISCONF|READERR|WRITEERR|ERR max number of clients)\b/.test(reply);
   return isTemporary ? new Unavailable(text, { code }) : new Invalid(text, { code });

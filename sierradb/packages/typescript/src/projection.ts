@@ -58,15 +58,17 @@ export class Projection<E extends AnyEvent = AnyEvent, M extends Mark = Mark> {
 
     const hasApplied = async (): Promise<boolean> => {
       const given = isReceipt ? target.position : target === "latest" ? undefined : target;
-      const end = given ?? (await this.#find(wait, ["LATEST", "REV"]))?.position;
+      const end = given ?? (await this.#find(wait, ["LATEST", "REV"]))?.position ?? "";
       // The mark must reach this position before another search can have another result.
       let needed = "";
-      for (let polls = 1; end !== undefined; polls++) {
+      for (let polls = 1; ; polls++) {
         client.pool.checkOpen();
         const reading = Promise.allSettled([(async () => readMark())()]);
         const [result] = await until(reading, [wait.signal, client.closing]);
         cause = result.status === "rejected" ? result.reason : undefined;
         const position = result.status === "fulfilled" ? positionOf(client, result.value) : undefined;
+        // The server refuses a mark after the latest event if it has lost the mark's event.
+        if (!given && position && position > end) await this.#find(wait, [position]);
         if (position !== undefined && position >= end) break;
         if (position !== undefined && position >= needed) {
           const next = await this.#find(wait, [position || 0], end);

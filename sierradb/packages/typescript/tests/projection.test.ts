@@ -95,3 +95,14 @@ test("trimmed events warn once for each rebuild, and snapshots are neither appli
   await view.wait("latest");
   logger.expect(/trimmed events.*other streams/);
 });
+
+test("a mark whose event the database lacks means that the database has changed", async () => {
+  await store.append("lost", event);
+  await using lost = await startServer({ keyRule: "single" });
+  await using other = await connect(lost.address);
+  const { position } = await other.append("lost", event);
+  for (const prefix of ["lost", "nothing"]) {
+    const view = store.projection({ prefix, position: () => `${store.databaseId}:${position}` });
+    await assert.rejects(view.wait("latest"), DatabaseChanged);
+  }
+});

@@ -126,6 +126,9 @@ def from_reply(reply: str) -> Error:
         return Unavailable(text, code=code)
     if code == "INVALIDARG" and "have different keys, but a write" in text:
         return Invalid(text + _KEY_RULE_ADVICE, code=code)
+    if code == "INVALIDARG" and re.match(r"the position \w+ is beyond the events", text):
+        advice = "Rebuild what was derived from the events, and connect again"
+        return DatabaseChanged(f"{text}. {advice}", code=code)
     if code != "WRONGVER":
         return _CLASSES.get(code, Invalid)(text, code=code)
     if match := _WRONG_VERSION.match(text):

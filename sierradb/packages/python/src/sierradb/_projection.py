@@ -72,6 +72,7 @@ class Projector:
             stream=next(iter(receipt.versions), "") if isinstance(receipt, Receipt) else "",
         )
         self.client.check_open()
+        is_latest = receipt == "latest" or (isinstance(receipt, Receipt) and not receipt.position)
         if isinstance(receipt, Receipt):
             if receipt.partition is None:
                 return
@@ -92,6 +93,9 @@ class Projector:
             wait.check()
             await self.client.pause(min(pause, wait.left()))
             pause = min(2 * pause, limits.MARK_POLL_MAX_SECONDS)
+        if is_latest and reached > target:
+            # The server refuses the mark if it has lost that event.
+            await self._first_match(wait, reached)
 
     async def _reached(self, wait: Wait) -> str:
         runtime = self.client.runtime
