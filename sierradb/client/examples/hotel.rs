@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sierradb_client::store::{
-    BoxError, ExpectedVersion, Json, Model, Options, ReadOptions, Receipt, Selector, Store,
+    BoxError, ExpectedVersion, Filter, Json, Model, Options, ReadOptions, Receipt, Selector, Store,
     Upgrades, WorkerOptions,
 };
 use sierradb_client::{KeyRule, testing};
 use tokio::sync::Mutex;
+use uuid::Uuid;
 
 #[derive(Serialize, Deserialize, PartialEq)]
 enum FirstRelease {
@@ -51,9 +52,8 @@ async fn main() -> Result<(), BoxError> {
     let streams: BTreeSet<_> = receipt.versions.keys().chain(repeated.versions.keys()).collect();
     println!("{} booking", streams.len());
 
-    list_rooms(&store, &repeated).await?;
+    project_rooms(&store, &repeated).await?;
 
-    store.erase("booking-old", None).await?;
     let erasures = Model::new(|| 0, |count, _| count).erased(|count, _type| count + 1);
     println!("{} erased", store.load(&erasures, "booking-old").await?.state);
     Ok(store.close().await?)
@@ -77,13 +77,15 @@ async fn book(store: &Store<Hotel>, request: &str, room: u32) -> Result<Receipt,
 #[derive(Default)]
 struct Rooms {
     mark: Option<String>,
-    bookings: BTreeMap<u32, String>,
+    bookings: BTreeMap<u32, (Uuid, String)>,
 }
 
-async fn list_rooms(store: &Store<Hotel>, receipt: &Receipt) -> Result<(), BoxError> {
+async fn project_rooms(store: &Store<Hotel>, receipt: &Receipt) -> Result<(), BoxError> {
     let rooms = Arc::new(Mutex::new(Rooms::default()));
     let (to_read, to_write) = (Arc::clone(&rooms), Arc::clone(&rooms));
-    let view = store.projection(Selector::new().prefix("booking-"), move || {
+    let notices = Selector::new().prefix("sierradb.erased.");
+    let filter = Filter::from(Selector::new().name("BookingPlaced")).or(notices);
+    let view = store.projection(filter, move || {
         let rooms = Arc::clone(&to_read);
         async move { Ok(rooms.lock().await.mark.clone()) }
     });
@@ -95,16 +97,21 @@ async fn list_rooms(store: &Store<Hotel>, receipt: &Receipt) -> Result<(), BoxEr
                 rooms.mark = Some(new);
                 for event in events {
                     if let Some(Hotel::BookingPlaced { room, .. }) = event.data {
-                        rooms.bookings.insert(room, event.stream);
+                        rooms.bookings.insert(room, (event.id, event.stream));
                     }
+                    rooms.bookings.retain(|_, (id, _)| !event.erased_ids.contains(id));
                 }
             }
             Ok(())
         }
     })?;
     view.wait(receipt, Duration::from_secs(30)).await?;
-    for (room, stream) in &rooms.lock().await.bookings {
+    for (room, (_, stream)) in &rooms.lock().await.bookings {
         println!("{stream} {room}");
     }
+
+    store.erase("booking-old", None).await?;
+    view.wait_for_latest(Duration::from_secs(30)).await?;
+    println!("{} left", rooms.lock().await.bookings.len());
     Ok(worker.stop().await?)
 }

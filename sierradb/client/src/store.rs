@@ -286,7 +286,15 @@ impl<E> Store<E> {
 
     /// Adds the old and new names of its types to a filter.
     fn widen(&self, filter: &Filter) -> Filter {
-        self.scope.session.types.families().widen(filter)
+        let session = &self.scope.session;
+        if filter::excludes_notices(filter)
+            && session.warnings.is_first(warnings::Warning::ExcludedNotices, "")
+        {
+            tracing::warn!(
+                "a filter has the prefix sierradb.erased., but its names or tags exclude erasure notices: add that prefix as an alternative with Filter::or"
+            );
+        }
+        session.types.families().widen(filter)
     }
 }
 

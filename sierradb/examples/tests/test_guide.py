@@ -48,6 +48,7 @@ room 7 is taken
 1 booking
 booking-old 7
 booking-05cf4e0e-b586-58b5-89c0-372001c1469d 8
+1 left
 1 erased
 """
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use sierradb_protocol::{Filter, Selector};
 
 use super::error::Error;
+use super::event::{NOTICE_PREFIX, NOTICE_TYPE};
 
 pub(super) type Arguments = Vec<Vec<u8>>;
 
@@ -46,6 +47,15 @@ pub(super) fn names_of_alternatives(arguments: &[Bytes]) -> Vec<Vec<Bytes>> {
     alternatives
 }
 
+/// Returns true if an alternative has the prefix of erasure notices, but cannot match one.
+pub(super) fn excludes_notices(filter: &Filter) -> bool {
+    filter.alternatives.iter().any(|it| {
+        let has_type = it.names.is_empty() || it.names.iter().any(|name| name == NOTICE_TYPE);
+        it.prefixes.iter().any(|prefix| prefix.starts_with(NOTICE_PREFIX.as_bytes()))
+            && !(has_type && it.tags.is_empty())
+    })
+}
+
 /// A filter that matches everything has one alternative without arguments.
 fn encode_alternatives(filter: &Filter) -> Vec<Arguments> {
     if filter.alternatives.is_empty() || filter.alternatives.iter().any(Selector::is_empty) {
@@ -62,4 +72,18 @@ fn encode_alternatives(filter: &Filter) -> Vec<Arguments> {
         words
     };
     filter.alternatives.iter().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_type_or_tag_beside_the_prefix_of_notices_excludes_them() {
+        let notices = || Selector::new().prefix(NOTICE_PREFIX);
+        assert!(excludes_notices(&notices().name("Paid").into()));
+        assert!(excludes_notices(&notices().tag("a").into()));
+        assert!(!excludes_notices(&notices().name("Paid").name(NOTICE_TYPE).into()));
+        assert!(!excludes_notices(&Filter::from(notices()).or(Selector::new().name("Paid"))));
+    }
 }

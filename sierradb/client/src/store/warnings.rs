@@ -10,6 +10,7 @@ use super::session::lock;
 pub(super) enum Warning {
     AlteredEvent,
     ErasedAlias,
+    ExcludedNotices,
     LateRequireNone,
     NarrowGroup,
     OutdatedSnapshot,

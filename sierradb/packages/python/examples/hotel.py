@@ -55,7 +55,7 @@ print(len(first.versions | receipt.versions), "booking")
 
 with closing(sqlite3.connect(path)) as db:
     db.executescript("""
-        CREATE TABLE IF NOT EXISTS bookings (stream TEXT PRIMARY KEY, room INTEGER);
+        CREATE TABLE IF NOT EXISTS bookings (event_id TEXT, stream TEXT, room INTEGER);
         CREATE TABLE IF NOT EXISTS mark AS SELECT '' AS value;
     """)
 
@@ -68,11 +68,16 @@ def read_mark() -> str:
 def commit(events: list[sierradb.Event[BookingPlaced]], old: str, new: str) -> None:
     with closing(sqlite3.connect(path)) as db, db:  # one transaction
         if db.execute("UPDATE mark SET value = ? WHERE value = ?", (new, old)).rowcount:
-            rows = [(it.stream, it.data.room) for it in events if not it.is_erased]
-            db.executemany("INSERT INTO bookings VALUES (?, ?)", rows)
+            for it in events:
+                if isinstance(it.data, BookingPlaced):
+                    row = (it.id, it.stream, it.data.room)
+                    db.execute("INSERT INTO bookings VALUES (?, ?, ?)", row)
+                for event_id in it.erased_ids:
+                    db.execute("DELETE FROM bookings WHERE event_id = ?", (event_id,))
 
 
-view = store.projection(prefix="booking-", position=read_mark)
+filters = sierradb.Filter(type=BookingPlaced), sierradb.Filter(prefix="sierradb.erased.")
+view = store.projection(*filters, position=read_mark)
 view.start(commit)
 view.wait(receipt)
 
@@ -81,6 +86,9 @@ with closing(sqlite3.connect(path)) as db:
         print(stream, room)
 
 store.erase("booking-old")
+view.wait("latest")
+with closing(sqlite3.connect(path)) as db:
+    print(db.execute("SELECT count(*) FROM bookings").fetchone()[0], "left")
 erasures = sierradb.Model(lambda: 0, lambda count, _: count, erased=lambda count, _type: count + 1)
 print(store.load(erasures, "booking-old").state, "erased")
 

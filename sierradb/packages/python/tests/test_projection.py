@@ -31,3 +31,11 @@ class ProjectionTest(StoreTestCase):
             view = self.store.projection(prefix=prefix, position=lambda: mark)
             self.assertRaises(DatabaseChanged, view.wait, "latest")
         self.assertRaises(DatabaseChanged, list, self.store.read_all(after=position))
+
+    def test_a_filter_that_excludes_the_notices_that_it_names_warns(self) -> None:
+        warnings, prefix = warnings_of(self), ["a", "sierradb.erased."]
+        self.store.projection(prefix=prefix, type=[Paid, "sierradb.erased"], position=str)
+        self.assertEqual(warnings, [])
+        for match in ({"type": Paid}, {"tags": "a"}):
+            self.connect().projection(prefix=prefix, position=str, **match)
+            self.assert_one(warnings, "exclude erasure notices")

@@ -35,15 +35,23 @@ console.log(`${Object.keys({ ...first.versions, ...receipt.versions }).length} b
 
 const db = new sqlite.Database(":memory:");
 db.exec(`
-  CREATE TABLE bookings (stream TEXT PRIMARY KEY, room INTEGER);
+  CREATE TABLE bookings (event_id TEXT, stream TEXT, room INTEGER);
   CREATE TABLE mark AS SELECT '' AS value;
 `);
-const view = store.projection({ prefix: "booking-", position: () => db.get("SELECT value FROM mark")!.value as string });
+const view = store.projection({
+  anyOf: [{ type: "BookingPlaced" }, { prefix: "sierradb.erased." }],
+  position: () => db.get("SELECT value FROM mark")!.value as string,
+});
 const worker = view.start((events, old, next) => {
   db.exec("BEGIN");
   try {
     if (!db.run("UPDATE mark SET value = ? WHERE value = ?", [next, old]).changes) return;
-    for (const it of events) if (!it.isErased) db.run("INSERT INTO bookings VALUES (?, ?)", [it.stream, it.data.room]);
+    for (const it of events) {
+      if (it.type === "BookingPlaced" && !it.isErased) {
+        db.run("INSERT INTO bookings VALUES (?, ?, ?)", [it.id, it.stream, it.data.room]);
+      }
+      for (const id of it.erasedIds) db.run("DELETE FROM bookings WHERE event_id = ?", [id]);
+    }
     db.exec("COMMIT");
   } finally {
     if (db.inTransaction) db.exec("ROLLBACK");
@@ -52,10 +60,13 @@ const worker = view.start((events, old, next) => {
 await view.wait(receipt);
 
 for (const { stream, room } of db.all("SELECT * FROM bookings ORDER BY room")) console.log(`${stream} ${room}`);
+
+await store.erase("booking-old");
+await view.wait("latest");
+console.log(`${db.all("SELECT * FROM bookings").length} left`);
 await worker.stop();
 db.close();
 
-await store.erase("booking-old");
 const erasedCount: Model<number, EventOf<typeof events>> = {
   initial: () => 0,
   evolve: (count) => count,

@@ -26,7 +26,7 @@ export class EventTypes {
   /** The names of each type's family, with the newest first. */
   readonly #families = new Map<string, string[]>();
 
-  constructor({ codec = {}, events, upgrades = {} }: ConnectOptions, private readonly warnings: Warnings) {
+  constructor({ codec = {}, events, upgrades = {} }: ConnectOptions, readonly warnings: Warnings) {
     this.#codec = codec;
     if (isPlain(events)) {
       const schemas = Object.entries(events as unknown as Schemas);

@@ -1,7 +1,7 @@
 // Translates filters to the arguments of a command, and matches events as the server does.
 
 import { check, checkOptions, many } from "./checks.js";
-import type { EventTypes } from "./event-types.js";
+import { NOTICE_TYPE, type EventTypes } from "./event-types.js";
 import type { Filter, Match } from "./types.js";
 
 const KEYWORDS = { type: "NAME", prefix: "PREFIX", tags: "TAG" };
@@ -54,7 +54,13 @@ export function missingType(types: EventTypes, words: string[]): string | undefi
 
 function toAlternative(types: EventTypes, match: Match): Alternative {
   const type = valuesOf(match, "type").flatMap((each) => types.family(each));
-  return { type: [...new Set(type)], prefix: valuesOf(match, "prefix"), tags: valuesOf(match, "tags") };
+  const [prefix, tags] = [valuesOf(match, "prefix"), valuesOf(match, "tags")];
+  const excludesNotices = tags.length || (type.length && !type.includes(NOTICE_TYPE));
+  if (excludesNotices && prefix.some((each) => each.startsWith(`${NOTICE_TYPE}.`))) {
+    const problem = `a filter has the prefix ${NOTICE_TYPE}., but its types or tags exclude erasure notices`;
+    types.warnings.once("notices", "", problem, "give that prefix an alternative of its own in anyOf");
+  }
+  return { type: [...new Set(type)], prefix, tags };
 }
 
 /** Refuses a field that is undefined, because a missing value must not select everybody's events. */

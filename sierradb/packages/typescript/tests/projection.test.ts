@@ -106,3 +106,14 @@ test("a mark whose event the database lacks means that the database has changed"
     await assert.rejects(view.wait("latest"), DatabaseChanged);
   }
 });
+
+test("a filter that excludes the notices that it names warns", async () => {
+  const options = { prefix: ["a", "sierradb.erased."], position: () => null };
+  store.projection({ ...options, type: ["Counted", "sierradb.erased"] });
+  logger.expect();
+  for (const match of [{ type: "Counted" }, { tags: "a" }]) {
+    await using fresh = await connect(server.address, { logger });
+    fresh.projection({ ...options, ...match });
+    logger.expect(/exclude erasure notices/);
+  }
+});

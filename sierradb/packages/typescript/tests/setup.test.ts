@@ -78,7 +78,7 @@ test("the types work with the module settings commonjs and node16", () => {
 test("the hotel prints its bookings", () => {
   const lines = ["BookingPlaced 7 EUR", "room 7 is taken", "1 booking", "booking-old 7"];
   const printed = execFileSync(process.execPath, ["build/examples/hotel.js"], { encoding: "utf8" });
-  assert.equal(printed, [...lines, "booking-05cf4e0e-b586-58b5-89c0-372001c1469d 8", "1 erased", ""].join("\n"));
+  assert.equal(printed, [...lines, "booking-05cf4e0e-b586-58b5-89c0-372001c1469d 8", "1 left", "1 erased", ""].join("\n"));
 });
 
 test("a server explains why it cannot start", async () => {

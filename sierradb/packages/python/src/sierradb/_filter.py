@@ -5,7 +5,7 @@ from typing import Any, TypedDict, Unpack
 
 from ._errors import Invalid
 from ._events import Encoded
-from ._types import EventTypes
+from ._types import NOTICE_PREFIX, NOTICE_TYPE, EventTypes
 from ._values import Word, check_names
 
 _KEYWORDS = {"type": "NAME", "prefix": "PREFIX", "tags": "TAG"}
@@ -63,6 +63,7 @@ def matching(alternative: Alternative, events: Sequence[Encoded]) -> list[int]:
 
 def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
     words: list[Word] = []
+    fields: dict[str, list[Any]] = {}
     for name, keyword in _KEYWORDS.items():
         if name not in match:
             continue
@@ -75,6 +76,13 @@ def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
             raise Invalid(f"`{name}` needs one or more strings: omit it to match all events")
         if name == "type":
             values = list(dict.fromkeys(it for value in values for it in types.family(value)))
+        fields[name] = values
         for value in sorted(values):  # equal filters must have equal arguments
             words += (keyword, value)
+    wants_notices = any(it.startswith(NOTICE_PREFIX) for it in fields.get("prefix", ()))
+    if wants_notices and ("tags" in fields or NOTICE_TYPE not in fields.get("type", [NOTICE_TYPE])):
+        types.warnings.once(
+            f"a filter has the prefix {NOTICE_PREFIX}, but its types or tags exclude erasure "
+            f"notices: pass Filter(prefix={NOTICE_PREFIX!r}) as a separate alternative"
+        )
     return tuple(words)
