@@ -190,7 +190,7 @@ const EDITS: &[Edit] = &[
         bug: EARLY_WAIT,
         package: Package::Rust,
         file: "sierradb/client/src/store/projection.rs",
-        old: "if missing > Some(target)",
+        old: "if missing > target",
         new: "if missing.is_some()",
     },
 ];
