@@ -105,7 +105,9 @@ impl Corruption {
                 (at, read(host, &path, at, 1).iter().map(|it| it ^ (1 << (at % 7))).collect())
             }
             CorruptionKind::Zeros => (sector, (0..SECTOR_BYTES).map(|_| 0).collect()),
-            CorruptionKind::ForeignSector => (sector, read(host, &other, sector, SECTOR_BYTES)),
+            CorruptionKind::ForeignSector => {
+                (sector, without_markers(read(host, &other, sector, SECTOR_BYTES)))
+            }
         };
         if frames.last().is_some_and(|it| it.segment == target.segment) {
             bytes.iter_mut().filter(|it| **it == 0).for_each(|it| *it = 0x5a);
@@ -217,6 +219,18 @@ pub fn plan(rng: &mut Prng, nodes: u8, buckets: u16, faults_ms: u64) -> Vec<Sche
         }
     }
     acts
+}
+
+/// Changes the repeated words by which [erased content is found](crate::oracle::erased), because no erasure can reach a
+/// copy that the disk has made.
+fn without_markers(mut sector: Vec<u8>) -> Vec<u8> {
+    let mut previous = [0; 8];
+    for (number, word) in (1_u8..).zip(sector.as_chunks_mut::<8>().0) {
+        if std::mem::replace(&mut previous, *word) == *word && *word != [0; 8] {
+            word[0] ^= number;
+        }
+    }
+    sector
 }
 
 fn is_compacted(host: &SimHost, path: &Path) -> bool {

@@ -10,7 +10,7 @@ use super::AclModel;
 use super::passwords::without_salts;
 use super::shared::SharedHistory;
 use super::users_file::{AclChange, AnonymousAccess, AuthSettings, UserTable, UsersFile, acl_list};
-use crate::lane::everything::fleet::{Machine, MemberStatus};
+use crate::lane::everything::fleet::{Machine, MemberStatus, StartMode};
 use crate::violation::{CheckResult, Violation, require};
 use crate::workload::context::{RunContext, now_ms, now_us};
 
@@ -213,8 +213,13 @@ impl AclState {
             let server = model.servers.get(number);
             server.is_some_and(|it| it.has_started() && it.boot == machine.host.boot_count())
         };
+        // A single server beside the cluster has none of its shared users.
+        let is_separate = self.shared.is_some()
+            && machine.status.get() == MemberStatus::Impostor
+            && machine.launch.get() == StartMode::Single;
         if !is_current(self)
             && machine.is_serving()
+            && !is_separate
             && let Err(violation) = self.load(ctx, number)
         {
             ctx.report_violation(violation, now_us());
