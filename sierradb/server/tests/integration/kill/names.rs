@@ -148,7 +148,7 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
 #[test]
 fn founders_may_have_run_as_single_servers_without_events() {
     let mut units = pods::<3>(3, &[]);
-    for (unit, buckets) in units.iter_mut().zip(["4", "4", "8"]) {
+    for (unit, buckets) in units.iter_mut().zip(["2", "2", "8"]) {
         let named = std::mem::take(&mut unit.flags);
         unit.settings.push(("SIERRA_BUCKET_COUNT", buckets));
         unit.start().logs(READY);

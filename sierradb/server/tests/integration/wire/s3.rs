@@ -229,7 +229,6 @@ fn a_continuous_backup_outlives_an_outage_of_s3_and_yields_to_another_run() {
 #[test]
 fn a_continuous_backup_copies_deleted_objects_again() {
     let Some(shop) = Shop::start() else { return };
-    shop.server.resp3().store("EAPPEND orders Placed");
     let line = format!("backup s3://backups/shop --follow --server {}", shop.server.addr);
     let mut follower = Process::spawn(&mut tool(&shop.dir, shop.s3.port, &line));
     follower.read_log_until("; following");
