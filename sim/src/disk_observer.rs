@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use sierradb_io::{DirLock, Disk, DiskError, DiskFut, Entry, File, Fut, Io, OpenOptions, Space};
+use sierradb_io::{
+    DirLock, Disk, DiskError, DiskFut, DurableWrite, Entry, File, Fut, Io, OpenOptions, Space,
+};
 
 use crate::oracle::poison::PoisonedFiles;
 use crate::violation::{CheckResult, Violation};
@@ -161,6 +163,24 @@ impl File for ObservedFile {
 
     fn sync_data(&self) -> DiskFut<'_, ()> {
         self.observe_change("sync", self.file.sync_data())
+    }
+
+    /// The store cannot call off the sync if another task's sync fails meanwhile, so the file itself must refuse it.
+    fn begin_durable_write(
+        &self,
+        mut write: Box<dyn DurableWrite>,
+        offset: u64,
+    ) -> DiskFut<'_, ()> {
+        Box::pin(async move {
+            self.write_all_at(write.make(), offset).await?;
+            let allowed = self.watch.activity().poison.check_writable(&self.path, "sync");
+            let synced = self.file.sync_data().await;
+            if let (Err(violation), Ok(())) = (allowed, &synced) {
+                self.watch.activity().violation.get_or_insert(violation);
+            }
+            self.watch.after_change(&self.path, &synced);
+            synced.map(|()| write.stored())
+        })
     }
 
     fn allocate(&self, len: u64) -> DiskFut<'_, ()> {
