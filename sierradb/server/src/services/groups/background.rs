@@ -187,7 +187,8 @@ fn prepare_handover(service: &GroupService, lead: &LedBucket, until: Mono) -> bo
     let LedBucketState { progress, paused_until } = &mut *lead.state();
     update_each_group(service, progress, |group, state, now| {
         state.expire_leases(now, group.create.lease_ms);
-        state.release_claim()
+        // Positions that have only passed over events are otherwise saved much later.
+        state.release_claim() || state.cursors.iter().any(|it| it.skipped > 0)
     });
     let is_needed = progress.has_unsaved();
     if is_needed || until == Mono(u64::MAX) {

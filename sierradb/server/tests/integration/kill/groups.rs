@@ -103,3 +103,18 @@ fn a_group_can_be_deleted_through_another_node_right_after_its_creation() {
         assert_eq!(call(&third, "EGROUP DELETE g"), Reply::Number(1));
     }
 }
+
+#[test]
+fn a_clean_shutdown_saves_positions_that_have_only_passed_over_events() {
+    let mut unit = Unit::new(&[], &[]).started();
+    call(&unit, "EAPPEND order-1 Shipped");
+    call(&unit, "EGROUP CREATE mailer FROM 0 NAME Placed");
+    call(&unit, "EGROUP READ mailer w");
+    unit.signal("TERM");
+    unit.logs("goodbye");
+    unit.kill().start().logs(READY);
+    call(&unit, "EGROUP SEEK mailer FROM CURRENT NAME Placed NAME Shipped");
+    call(&unit, "EAPPEND order-1 Placed");
+    let batch = read(&unit, "mailer w BLOCK 500");
+    assert_eq!(batch.list("events")[0].text("event_name"), "Placed");
+}
