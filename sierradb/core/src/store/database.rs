@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sierradb_io::{Io, mutant};
-use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
+use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, StreamId};
 use uuid::Uuid;
 
 use crate::append::health::Health;
@@ -117,6 +117,16 @@ impl Database {
         expected: ExpectedVersion,
         events: impl IntoIterator<Item = EventData>,
     ) -> Result<AppendResult, AppendError> {
+        let (rule, name) = (self.key_rule(), stream_id.as_bytes());
+        if rule != KeyRule::default()
+            && rule.key_of(name) != default_partition_key(name)
+            && !self.store.has_warned_of_key.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                "this database has the key rule {}, which `append` ignores, so a server's conditions and appends will miss this stream; use `append_events` with the key of `key_rule().key_of`",
+                rule.name()
+            );
+        }
         let transaction = Transaction::for_stream(&self.store.io, stream_id, expected, events)?;
         self.begin_append(transaction).await
     }
