@@ -142,17 +142,24 @@ impl ObjectMirror {
             || self.objects.keeps_versions(TEST_NAME).await? == Some(true))
     }
 
-    /// Fails if somebody has deleted the backup since [`Self::prepare_backup`]. Writing the catalog does not show that,
-    /// because some stores accept `If-Match` for a missing object.
+    /// Fails if the first piece is missing, which is also the one that a lifecycle rule deletes first. Writing the catalog
+    /// does not show that a backup was deleted, because some stores accept `If-Match` for a missing object.
     pub(in crate::backup) async fn require_present(&self) -> Result<(), BackupError> {
-        match self.objects.get(TEST_NAME, None).await? {
-            Some(_) => Ok(()),
-            None => Err(ObjectError(format!(
-                "objects of {} were deleted, and are copied again",
-                self.url.display()
+        let first_key = || {
+            let state = self.state();
+            state.pieces.segments.iter().find_map(|(segment, all)| Some(all.first()?.key(*segment)))
+        };
+        let Some(key) = first_key() else { return Ok(()) };
+        // Work beside the copy can replace the piece meanwhile. Other errors are left to the verification.
+        if matches!(self.objects.get(&key, Some(0..1)).await, Ok(None)) && first_key() == Some(key)
+        {
+            let url = self.url.display();
+            return Err(ObjectError(format!(
+                "objects of {url} were deleted, and are copied again"
             ))
-            .into()),
+            .into());
         }
+        Ok(())
     }
 
     /// Fails if the store accepts a precondition that the test object does not meet.

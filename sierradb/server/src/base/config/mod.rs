@@ -26,7 +26,7 @@ pub use environment::{collect_sources, detect_machine, timestamp_mode};
 pub(crate) use environment::{expand_tilde, parse_path};
 pub(crate) use keys::{DEFAULT_CLUSTER_NAME, ValueKind};
 pub use load::{ConfigError, ConfigFile, FileFormat, LoadedSettings, Sources, load};
-pub(crate) use secret_files::read_secret;
 pub use secret_files::read_secret_files;
+pub(crate) use secret_files::{read_secret, reread_secret};
 pub use tls::{PlaintextPolicy, TlsConfig};
 pub use value::{Origin, Setting, Value};

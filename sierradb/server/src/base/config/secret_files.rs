@@ -44,6 +44,11 @@ pub fn read_secret_files(mut loaded: LoadedSettings) -> Result<LoadedSettings, C
     Ok(loaded)
 }
 
+/// Returns the current secret in a file that was read before. A pipe cannot be read twice.
+pub(crate) fn reread_secret(path: &str) -> Option<String> {
+    std::path::Path::new(path).is_file().then(|| read_secret("the secret", path).ok())?
+}
+
 /// Reads the secret in the file `path`, which the setting or flag `what` names.
 pub(crate) fn read_secret(what: &str, path: &str) -> Result<String, ConfigError> {
     let mut bytes = Vec::new();

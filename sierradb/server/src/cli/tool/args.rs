@@ -57,6 +57,7 @@ impl ServerArgs {
                 {
                     let Ok(path) = config::parse_path(&file.value.to_string());
                     self.password = Some(config::read_secret("auth.password_file", &path)?);
+                    self.password_file = Some(path);
                 }
                 Ok(())
             }

@@ -41,7 +41,6 @@ use std::time::Duration;
 
 use indicatif::HumanCount;
 use sierradb_io::{Io, TaskName};
-use sierradb_protocol::Command;
 use tokio::sync::mpsc;
 
 use crate::cli::output::EXIT_FAILED;
@@ -215,14 +214,6 @@ fn format_summary(StoredCounts { new, before, .. }: StoredCounts) -> String {
     format!("{all} {what} stored: {new} new, {before} already present")
 }
 
-/// Returns whether the database is known to have no streams.
-async fn is_database_empty(peer: &mut RespClient) -> Result<bool, RespError> {
-    match peer.request(&Command::DbSize).await {
-        Err(RespError::Refused { .. }) => Ok(false),
-        reply => Ok(reply?.number() == Ok(0)),
-    }
-}
-
 async fn import(
     io: &Io,
     args: &ImportArgs,
@@ -246,7 +237,7 @@ async fn import(
     };
     let mut remover = Remover::new(io, &args.server, &server);
     outcome.leftovers.is_rekeyed = args.rekey;
-    outcome.leftovers.was_empty = is_database_empty(&mut peer).await?;
+    outcome.leftovers.was_empty = server.is_empty();
     let bar = new_progress_bar(console, source.len, "bytes");
     let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
     let reading = read_batches(source, rules, sender);

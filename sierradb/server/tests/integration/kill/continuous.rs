@@ -192,6 +192,18 @@ fn a_restore_and_the_dump_that_it_advises_have_each_event_once() {
 }
 
 #[test]
+fn a_backup_reads_a_password_in_a_pipe_only_once() {
+    let dir = &TestDir::new();
+    let server = Process::start(dir, &[("SIERRA_AUTH_PASSWORD", "secret")]);
+    let pipe = dir.join("pipe");
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let line = format!("backup backup --password-file pipe --server {}", server.addr);
+    let mut tool = Process::spawn(&mut command(dir, &Vec::from_iter(line.split(' '))));
+    std::fs::write(pipe, "secret").unwrap();
+    tool.tool_exits(0);
+}
+
+#[test]
 fn a_continuous_backup_waits_for_a_connection_its_disk_and_a_new_password() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[("SIERRA_NETWORK_MAX_CLIENTS", "2")]);

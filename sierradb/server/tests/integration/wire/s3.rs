@@ -232,7 +232,7 @@ fn a_continuous_backup_copies_deleted_objects_again() {
     let line = format!("backup s3://backups/shop --follow --server {}", shop.server.addr);
     let mut follower = Process::spawn(&mut tool(&shop.dir, shop.s3.port, &line));
     follower.read_log_until("; following");
-    for key in shop.s3.pieces().into_iter().chain(["/shop/write-test".to_owned()]) {
+    for key in shop.s3.pieces() {
         shop.s3.send("DELETE", &key, b"");
     }
     shop.server.resp3().store("EAPPEND other Placed");

@@ -198,7 +198,7 @@ fn is_refusal(ObjectError(text): &ObjectError) -> bool {
     let status = reply.get(..3).and_then(|it| it.parse::<u16>().ok());
     status.is_some_and(|it| matches!(it, 400..=407 | 410..=428 | 501))
         || reply.starts_with("with a ") // a redirect or a web page
-        || ["does not lead to this bucket", "certificate"].iter().any(|it| text.contains(it))
+        || ["does not lead to this bucket", "invalid peer certificate", "no CA certificates"].iter().any(|it| text.contains(it))
 }
 
 #[cfg(test)]
@@ -214,7 +214,9 @@ mod tests {
             let error = objects(&format!("the server replied {reply}"));
             assert!(is_permanent(&error, false) && !is_permanent(&error, true), "{reply}");
         }
-        for text in ["the server replied 429", "the server replied 503", "no reply from s3"] {
+        for text in
+            ["the server replied 429", "the server replied 503", "s3://certificates: no reply"]
+        {
             assert!(!is_permanent(&objects(text), false), "{text}");
         }
         let disk = |kind| {

@@ -9,7 +9,7 @@ use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
-use crate::base::config::{read_secret, split_address};
+use crate::base::config::{reread_secret, split_address};
 use crate::cli::tool::ServerArgs;
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
@@ -162,8 +162,7 @@ impl<'a> RemoteSource<'a> {
             None => {
                 // A continuous backup outlives changes of the password.
                 let mut server = self.server().clone();
-                let path = server.password_file.as_ref();
-                let current = path.and_then(|it| read_secret("--password-file", it).ok());
+                let current = server.password_file.as_deref().and_then(reread_secret);
                 server.password = current.or(server.password);
                 RespClient::connect(self.io, &server).await
             }
