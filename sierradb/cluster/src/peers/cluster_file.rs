@@ -92,7 +92,9 @@ pub(crate) struct Member {
 pub(crate) enum ClusterFileError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("the file `{NAME}` in the data directory is unusable: {cause}")]
+    #[error(
+        "the file `{NAME}` in the data directory is unusable: {cause}; stop the node, empty that directory, and replace the node as after a lost disk"
+    )]
     Corrupt { cause: String },
 }
 

@@ -67,7 +67,8 @@ pub(crate) const DEFAULT_CLUSTER_NAME: &str = "sierradb";
 pub const KEYS: &[Key] = &[
     key("append.max_transaction_bytes", at_least(1024), None).help(
         "Maximum size of one transaction in bytes: at most a quarter of `segment.size_bytes`, and \
-         at most 64 MiB in a cluster. The default is 16 MiB, lowered to fit the segment size",
+         at most 64 MiB in a cluster. The default is 16 MiB, lowered to fit the segment size. \
+         Give all nodes the same value. A lower one also refuses retries of larger stored writes",
     ),
     key("append.require_event_id", ValueKind::Switch, Some("false")).help(
         "Refuse events without an `EVENT_ID`. Many client libraries retry requests automatically, \

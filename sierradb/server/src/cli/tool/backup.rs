@@ -429,7 +429,7 @@ fn print_restore_summary(
     } else {
         writeln!(
             out,
-            "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password."
+            "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password. After copying it, run ACL SHARE before other nodes join."
         )?;
     }
     writeln!(

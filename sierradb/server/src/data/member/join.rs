@@ -55,7 +55,7 @@ impl From<RespError> for JoinFailure {
     fn from(error: RespError) -> Self {
         let cause = match &error {
             RespError::PasswordMissing { .. } | RespError::PasswordWrong { .. } => {
-                "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default".to_owned()
+                "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default. If they are set, it has rejected them; a restored node has the passwords of the restored moment".to_owned()
             }
             RespError::Unreachable { .. } | RespError::Broken { .. } | RespError::Timeout { .. } => {
                 format!("{error}{ADDRESS_ADVICE}")

@@ -275,7 +275,7 @@ pub(super) async fn end_of_founding(io: &Io, links: &Links, discovery_timeout: D
     let call = io.timeout(discovery_timeout + FOUNDING_ATTEMPT, links.wait_foreign_dial(is_member));
     if let Some(ForeignDial::ForMember { from, .. }) = call.await {
         tracing::warn!(
-            "WRONG_CLUSTER: not creating a cluster, because the node at {from} belongs to another one or has other fixed settings. To enter its cluster, add that address to cluster.seeds. Otherwise correct the settings and empty the new data directory of the node that had wrong ones, or give each cluster its own cluster.secret"
+            "WRONG_CLUSTER: not creating a cluster, because the node at {from} belongs to another one or has other fixed settings. If its cluster is abandoned, stop that node. To enter its cluster, add that address to cluster.seeds. Otherwise correct the settings and empty the new data directory of the node that had wrong ones, or give each cluster its own cluster.secret"
         );
     }
 }

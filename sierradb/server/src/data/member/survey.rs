@@ -99,7 +99,7 @@ impl Survey {
             && cluster_name_of(&welcome) == cluster.name
         {
             self.conflict = Some(format!(
-                "the node at {address} belongs to an existing cluster, and has connected to this one. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name"
+                "the node at {address} belongs to an existing cluster, and has connected to this one. If that cluster is lost or abandoned, stop that node and empty its data directory. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name"
             ));
         }
     }

@@ -198,8 +198,11 @@ impl ClusterView {
         let (leaderless, lost): (Vec<_>, Vec<_>) =
             unavailable.partition(|it| self.has_majority(it));
         let down: BTreeSet<u64> = lost.iter().flat_map(|it| self.down_voters(it)).collect();
+        let names = Vec::from_iter(down.iter().filter_map(|id| self.node(*id)?.name.as_deref()));
+        let names =
+            if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
         let causes = [
-            (messages::no_majority_message(&Vec::from_iter(down)), lost),
+            (messages::no_majority_message(&Vec::from_iter(down)) + &names, lost),
             (format!("no leader: {}. {OLD_NODE_ADVICE}", messages::NO_ELECTED_LEADER), leaderless),
         ];
         let outage = |(cause, buckets): (String, Vec<&Bucket>)| {
@@ -248,27 +251,28 @@ impl Member {
     pub(super) fn down_reason(&self, view: &ClusterView) -> Option<String> {
         let (id, reason, flags) = (self.id, &self.reason, &view.flags);
         let is_removable = self.state != "leaving" && view.nodes.len() as u64 > view.factor;
-        let replace = format!("run `sierradb cluster replace {id}{flags}`");
+        let (label, argument) = (self.label(), self.name.clone().unwrap_or_else(|| id.to_string()));
+        let replace = format!("run `sierradb cluster replace {argument}{flags}`");
         Some(match self.status.as_str() {
             "up" => return None,
             _ if self.is_waiting == Some(true) => format!(
-                "node {id} was started with an empty data directory: mount its disk, or if the data is lost, {replace}"
+                "{label} was started with an empty data directory: mount its disk, or if the data is lost, {replace}"
             ),
             _ if self.is_waiting.is_none() && reason == "INCARNATION_CHANGED" => format!(
-                "node {id} was started with a different data directory: mount its disk, or if the data is lost and the new directory is empty, {replace}"
+                "{label} was started with a different data directory: mount its disk, or if the data is lost and the new directory is empty, {replace}"
             ),
             "refused" => format!(
-                "node {id} is refused ({reason}): see the log of the node that this command connected to"
+                "{label} is refused ({reason}): see the log of the node that this command connected to"
             ),
             _ if self.state == "joining" => format!(
-                "node {id} began to join but has never connected: check its log, cluster.secret and cluster address"
+                "{label} began to join but has never connected: check its log, cluster.secret and cluster address"
             ),
             _ if let Some(name) = self.name.as_ref().filter(|_| is_removable) => {
                 format!(
-                    "node {id} ({name}) is down. If a bucket has no majority, start it again. Otherwise, if it was stopped for good, as by scaling down, run `sierradb cluster remove {name}{flags}`"
+                    "{label} is down. If a bucket has no majority, start it again. Otherwise, if it was stopped for good, as by scaling down, run `sierradb cluster remove {name}{flags}`"
                 )
             }
-            _ => format!("{} is down", self.label()),
+            _ => format!("{label} is down"),
         })
     }
 
