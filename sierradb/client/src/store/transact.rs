@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_protocol::limits::CONDITIONS_MAX;
-use sierradb_protocol::reply::{FoundEvents, ReplyError, read_position};
+use sierradb_protocol::reply::{FoundEvents, ReplyError, TaggedEvent, read_position};
 use sierradb_protocol::{ErrorCode, Filter, Selector};
 use uuid::Uuid;
 
@@ -82,6 +82,7 @@ impl<E> Transaction<E> {
             .await
             .inspect_err(|error| self.record_outage(error))?;
         self.record(|it| it.record_query(conditions, end))?;
+        let events = events.into_iter().filter_map(RawEvent::from_non_snapshot).collect();
         event::decode(&self.store, events)
     }
 
@@ -268,9 +269,10 @@ impl Decision {
             }
         }
         for (selector, start) in &self.queries {
+            // A snapshot counts too, because it fails the query's condition.
             if let Some(event) = search(scope, selector, *start).await?.0.first() {
                 let message = "the result of a query has changed during the decision".to_owned();
-                return Ok(Some(Error::failed_condition(message, Some(event.sequence))));
+                return Ok(Some(Error::failed_condition(message, Some(event.partition_sequence))));
             }
         }
         Ok(None)
@@ -402,12 +404,12 @@ async fn search(
     scope: &KeyedSession,
     filter: &Arguments,
     mut next: u64,
-) -> Result<(Vec<RawEvent>, u64), Error> {
+) -> Result<(Vec<TaggedEvent>, u64), Error> {
     let (key, mut events) = (key_for_search(scope)?, Vec::new());
     loop {
         let words = words!["EREAD", "KEY", key, "FROM", next, filter, "COUNT", PAGE_EVENTS];
         let page = FoundEvents::read(&scope.request(words, key).await?)?;
-        events.extend(page.events.into_iter().filter_map(RawEvent::from_non_snapshot));
+        events.extend(page.events);
         next = page.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
         if !page.has_more {
             return Ok((events, next));

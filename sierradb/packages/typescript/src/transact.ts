@@ -159,8 +159,9 @@ class Decision {
       }
     }
     for (const condition of this.#queries.values()) {
-      const [event] = (await this.#search(condition)).events;
-      if (event) return new Conflict("the result of a query has changed during the decision", { sequence: event.sequence });
+      // A snapshot counts too, because it fails the query's condition.
+      const sequence = (await this.#search(condition)).maps[0]?.partition_sequence as number | undefined;
+      if (sequence !== undefined) return new Conflict("the result of a query has changed during the decision", { sequence });
     }
     return undefined;
   }
@@ -194,7 +195,8 @@ class Decision {
       const problem = `tx.query leaves out an event of type ${own.type} that the transaction has appended`;
       warnings.once("query", own.type, problem, "query before append, or add the new events to the result yourself");
     }
-    const { events, next } = await this.#search({ words: filterWords(types, filter), start: 0 });
+    const { maps, next } = await this.#search({ words: filterWords(types, filter), start: 0 });
+    const events = decodeMaps(types, maps);
     this.#checkRunning();
     this.readCount++;
     for (const alternative of wanted) {
@@ -231,16 +233,16 @@ class Decision {
     for (const event of encode(this.scope.client.types, stream, events, this.trace)) this.events.push(event);
   }
 
-  async #search({ words, start }: Condition): Promise<{ events: Event[]; next: number }> {
+  async #search({ words, start }: Condition): Promise<{ maps: EventMap[]; next: number }> {
     const { client } = this.scope;
     const key = this.#searchKey();
     const pages = [];
     for (let next = start; ; ) {
       const request = ["EREAD", "KEY", key, "FROM", next, ...words, "COUNT", limits.PAGE_EVENTS];
       const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request, { target: key });
-      pages.push(decodeMaps(client.types, page.events));
+      pages.push(page.events);
       next = Object.values(page.next)[0]!;
-      if (!page.has_more) return { events: pages.flat(), next };
+      if (!page.has_more) return { maps: pages.flat(), next };
     }
   }
 

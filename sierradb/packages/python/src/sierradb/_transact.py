@@ -73,7 +73,8 @@ class Decision:
                 "tx.query leaves out the transaction's own events, and one of them matches: "
                 "check those in the decision, or use require_none"
             )
-        events, end = await self._search(joined(wanted), 0)
+        maps, end = await self._search(joined(wanted), 0)
+        events = decode_maps(self._client.types, maps)
         self._check_running()
         self.read_count += 1
         for alternative in wanted:
@@ -158,22 +159,22 @@ class Decision:
                 message = f"stream {stream!r} has changed during the decision"
                 return Conflict(message, stream=stream, expected=expected, actual=actual)
         for alternative, start in self._queries.items():
-            events, _ = await self._search(alternative, start)
-            if events:
+            maps, _ = await self._search(alternative, start)
+            if maps:  # a snapshot counts too, because it fails the query's condition
                 message = "the result of a query has changed during the decision"
-                return Conflict(message, sequence=events[0].sequence)
+                return Conflict(message, sequence=maps[0][b"partition_sequence"])
         return None
 
-    async def _search(self, filter: Sequence[Word], start: int) -> tuple[list[Event], int]:
+    async def _search(self, filter: Sequence[Word], start: int) -> tuple[list[Any], int]:
         key = self._search_key()
-        events: list[Event] = []
+        maps: list[Any] = []
         while True:
             words = ("EREAD", "KEY", key, "FROM", start, *filter, "COUNT", limits.PAGE_EVENTS)
             page = await self._client.request(words, key)
-            events += decode_maps(self._client.types, page[b"events"])
+            maps += page[b"events"]
             (start,) = page[b"next"].values()
             if not page[b"has_more"]:
-                return events, start
+                return maps, start
 
     def _search_key(self) -> str:
         if self._key is None and not self._client.is_single:
