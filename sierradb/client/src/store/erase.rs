@@ -9,6 +9,7 @@ use super::error::Error;
 use super::limits::POLL_INTERVAL;
 use super::router::Target;
 use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
+use super::snapshots::{is_key_mismatch, other_scope};
 use crate::limits::REMOVAL_TIMEOUT;
 use crate::snapshot::snapshot_stream;
 use crate::system::{self, Backoff};
@@ -22,7 +23,8 @@ pub(super) async fn erase_stream(
     loop {
         // The events go first, so that later loads cannot save another snapshot of them.
         let events = send(scope, words!["EERASE", "STREAM", stream], Some(stream), reason).await?;
-        let replies = [events, erase_snapshots(scope, stream, reason).await?];
+        let mut replies = vec![events];
+        replies.extend(erase_snapshots(scope, stream, reason).await?);
         if replies.iter().any(|it| it.unreadable > 0) {
             let message = format!(
                 "failed to erase corrupt events of stream {stream:?}: repair the data, and repeat the call"
@@ -56,21 +58,40 @@ async fn erase_snapshots(
     scope: &KeyedSession,
     stream: &str,
     reason: Option<&str>,
-) -> Result<Erased, Error> {
-    let snapshots = snapshot_stream(stream);
+) -> Result<Vec<Erased>, Error> {
+    let (snapshots, mut replies) = (snapshot_stream(stream), Vec::new());
     if snapshots.len() > STREAM_ID_MAX_BYTES {
-        return Ok(Erased::default());
+        return Ok(replies);
     }
-    match send(scope, words!["EERASE", "STREAM", &snapshots], Some(&snapshots), reason).await {
-        Err(Error::NotFound { .. }) => Ok(Erased::default()),
-        Err(Error::Denied { message, code }) => {
-            let message = format!(
-                "erased the events, but not the snapshots ({message}): let the user append to {snapshots:?}, and repeat the call"
-            );
-            Err(Error::Denied { message, code })
-        }
-        reply => reply,
+    // This counts the streams with that name, under all keys.
+    let mut count = 0;
+    for scope in [Some(scope.clone()), other_scope(scope, stream)].into_iter().flatten() {
+        let words = words!["EERASE", "STREAM", &snapshots];
+        count = count.max(match send(&scope, words, Some(&snapshots), reason).await {
+            Ok(mut reply) => {
+                let others = std::mem::take(&mut reply.other_streams);
+                replies.push(reply);
+                others.saturating_add(1)
+            }
+            Err(Error::NotFound { message }) => count_under_other_keys(&message).unwrap_or(0),
+            Err(error) if is_key_mismatch(&error) => 1,
+            Err(Error::Denied { message, code }) => {
+                let message = format!(
+                    "erased the events, but not the snapshots ({message}): let the user append to {snapshots:?}, and repeat the call"
+                );
+                return Err(Error::Denied { message, code });
+            }
+            Err(error) => return Err(error),
+        });
     }
+    let mut remainder = Erased::default();
+    remainder.other_streams = count.saturating_sub(replies.len() as u64);
+    replies.push(remainder);
+    Ok(replies)
+}
+
+fn count_under_other_keys(not_found: &str) -> Option<u64> {
+    not_found.rsplit_once("but under ")?.1.split_once(" other")?.0.parse().ok()
 }
 
 /// Adds the key and the reason to an `EERASE`, and sends it.

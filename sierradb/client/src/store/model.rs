@@ -9,7 +9,7 @@ use super::error::{BoxError, Error};
 use super::event::decode_payload;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
 use super::session::{KeyedSession, words};
-use super::snapshots::{Snapshot, Snapshots};
+use super::snapshots::{Snapshot, Snapshots, other_scope};
 use super::warnings::Warning;
 use crate::load::LoadedEvent;
 use crate::snapshot::{FIELDS, LastEvent, events_with_ids};
@@ -87,6 +87,19 @@ impl<S, E> Model<S, E> {
         store: &Store<E>,
         stream: &str,
     ) -> Result<(S, Option<u64>), Error> {
+        // Only a trim justifies the search under the other key, which most loads would not need.
+        let other = match self.load_in(store, stream).await {
+            Err(error @ Error::Removed { is_trimmed: true, .. }) if self.format.is_some() => {
+                other_scope(&store.scope, stream).ok_or(error)?
+            }
+            result => return result,
+        };
+        let mut store = store.clone();
+        store.scope = other;
+        self.load_in(&store, stream).await
+    }
+
+    async fn load_in(&self, store: &Store<E>, stream: &str) -> Result<(S, Option<u64>), Error> {
         let mut replay = Replay::new(&store.scope, stream, self);
         let snapshots = match (&self.format, self.erased) {
             (Some(format), None) => Snapshots::read(&store.scope, stream, format.schema).await?,

@@ -70,7 +70,7 @@ pub(super) struct Session {
     pub(super) warnings: Warnings,
     /// The highest position seen, which later writes follow.
     position: Mutex<Option<Position>>,
-    pub(super) is_single: bool,
+    pub(super) key_rule: KeyRule,
     /// It is `None` while routing is off.
     router: Option<Router>,
     dedicated: Semaphore,
@@ -130,7 +130,7 @@ impl Session {
             hooks: options.hooks,
             workers: Workers::new(),
             position: Mutex::default(),
-            is_single: false,
+            key_rule: KeyRule::default(),
             router: None,
             dedicated: Semaphore::new(DEDICATED_CONNECTIONS_MAX),
             closed: Signal::default(),
@@ -138,8 +138,10 @@ impl Session {
         let hello = session.request(words!["HELLO", "3", "LAYOUT"], Target::Database).await?;
         session.database_id = Fields::of(&hello)?.get("database_id")?.uuid()?;
         let layout = Layout::read(&hello)?;
-        session.is_single = layout.key_rule == KeyRule::Single;
-        if session.pool.node_count() > 1 && options.route.unwrap_or(session.is_single) {
+        session.key_rule = layout.key_rule;
+        if session.pool.node_count() > 1
+            && options.route.unwrap_or(layout.key_rule == KeyRule::Single)
+        {
             let pool = Arc::clone(&session.pool);
             session.router = Some(Router::new(pool, layout, session.silence_limit()));
         }

@@ -124,9 +124,15 @@ impl<'a> Snapshots<'a> {
             metadata: snapshot_metadata(last, &self.schema).into(),
             tags: Vec::new(),
         };
-        let check = stream_check(&event.stream, self.version);
-        match write(self.scope, &system::random_name(), check, &[event], Some(Duration::ZERO)).await
+        let (id, events) = (system::random_name(), [event]);
+        let check = || stream_check(&snapshot_stream(self.stream), self.version);
+        let mut result = write(self.scope, &id, check(), &events, Some(Duration::ZERO)).await;
+        if result.as_ref().is_err_and(is_key_mismatch)
+            && let Some(other) = other_scope(self.scope, self.stream)
         {
+            result = write(&other, &id, check(), &events, Some(Duration::ZERO)).await;
+        }
+        match result {
             Ok(_) => {}
             // Another load was faster, or the user may only read.
             Err(error @ (Error::Conflict { .. } | Error::Denied { .. })) => {
@@ -200,6 +206,21 @@ impl<'a> Snapshots<'a> {
             suffix.is_empty() || (self.tracks_erasures && suffix.starts_with(AFTER_ERASURE))
         })
     }
+}
+
+/// Returns the other scope in which the stream can have snapshots. A stream with its default key can be loaded with and
+/// without `keyed`. Without it, the snapshots get the default key of their own stream.
+pub(super) fn other_scope(scope: &KeyedSession, stream: &str) -> Option<KeyedSession> {
+    let snapshots = snapshot_stream(stream);
+    let [own, events, snapshots] = [scope.key.as_deref().unwrap_or(stream), stream, &snapshots]
+        .map(|name| scope.session.key_rule.text(name.as_bytes()));
+    (own == events && events != snapshots)
+        .then(|| KeyedSession { key: scope.key.is_none().then(|| stream.into()), ..scope.clone() })
+}
+
+/// Returns whether the partition has the stream under another key. Reads do find such a stream.
+pub(super) fn is_key_mismatch(error: &Error) -> bool {
+    matches!(error, Error::Invalid { message, .. } if message.contains("partition key must be the same"))
 }
 
 /// Returns the schema that includes the last erasure in the stream's key, or `None` if the stream is empty.

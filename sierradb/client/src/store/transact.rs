@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_protocol::limits::CONDITIONS_MAX;
 use sierradb_protocol::reply::{FoundEvents, ReplyError, TaggedEvent, read_position};
-use sierradb_protocol::{ErrorCode, Filter, Selector};
+use sierradb_protocol::{ErrorCode, Filter, KeyRule, Selector};
 use uuid::Uuid;
 
 use super::Store;
@@ -418,7 +418,7 @@ async fn search(
 }
 
 fn key_for_search(scope: &KeyedSession) -> Result<&str, Error> {
-    if scope.key.is_none() && !scope.session.is_single {
+    if scope.key.is_none() && scope.session.key_rule != KeyRule::Single {
         return Err(Error::invalid(
             "query and require_none search one key: use a database created with --key-rule single, or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
         ));

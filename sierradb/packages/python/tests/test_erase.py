@@ -1,19 +1,27 @@
-"""The replies to EERASE that a healthy server does not send."""
+"""The warnings of erase, and the replies to EERASE that a healthy server does not send."""
 
+from dataclasses import dataclass
 from unittest.mock import patch
 
 from support import StoreTestCase
 
-from sierradb import Unavailable
+from sierradb import Model, Unavailable, connect
 from sierradb._client import Client
+from sierradb.testing import Server
 
 DONE, PENDING = {b"pending": 0}, {b"pending": 1}
 
 
+@dataclass
+class One:
+    amount: int = 1
+
+
 class EraseTest(StoreTestCase):
     def test_erase_repeats_while_a_node_is_pending(self) -> None:
-        with patch.object(Client, "request", side_effect=[DONE, PENDING, DONE, DONE]) as request:
-            self.store.erase("a")
+        replies = [DONE, PENDING, DONE, DONE]
+        with patch.object(Client, "request", side_effect=replies) as request:
+            self.store.keyed("k").erase("a")
         self.assertEqual(request.call_count, 4)
 
     def test_corrupt_events_fail_the_call(self) -> None:
@@ -25,3 +33,26 @@ class EraseTest(StoreTestCase):
         reply = DONE | {b"unchecked_partitions": 1}
         with patch.object(Client, "request", return_value=reply), self.assertLogs("sierradb"):
             self.store.erase("a")
+
+    def test_only_snapshots_that_remain_cause_a_warning(self) -> None:
+        with Server() as server, connect(server.address, events=[]) as store:
+            store.call("EAPPEND", "a", "Joined")
+            store.call("EAPPEND", "snapshot-a", "Snapshot", "KEY", "a")
+            store.call("EAPPEND", "snapshot-a", "Snapshot")
+            with self.assertNoLogs("sierradb", "WARNING"):
+                store.erase("a")
+            store.call("EAPPEND", "b", "Joined")
+            store.call("EAPPEND", "snapshot-b", "Snapshot", "KEY", "other")
+            with self.assertLogs("sierradb", "WARNING"):
+                store.erase("b")
+
+    def test_both_keys_of_the_snapshots_can_have_the_same_partition(self) -> None:
+        settings = {"partition.count": 1, "bucket.count": 1}
+        with Server(settings=settings) as server, connect(server.address, events=[One]) as store:
+            model = Model(int, lambda count, _: count + 1, snapshot="v1")
+            with self.assertNoLogs("sierradb", "WARNING"):
+                for each in (store, store.keyed("a")):
+                    each.append("a", [One()] * 100)
+                    each.load(model, "a")
+                store.keyed("a").erase("a")
+            self.assertEqual([it.is_erased for it in store.read("snapshot-a")], [True, True])

@@ -58,6 +58,7 @@ export class Client {
   acceptsWorkers = true;
   position = "";
   isSingle = false;
+  layout!: Layout;
   readonly timeout: number;
   readonly #closing = new AbortController();
   readonly #route?: boolean;
@@ -85,7 +86,8 @@ export class Client {
   async open(): Promise<void> {
     const reply = await this.request<LayoutReply>(["HELLO", "3", "LAYOUT"]);
     this.isSingle = `${reply.key_rule}` === "single";
-    if (this.pool.addresses.length > 1 && (this.#route ?? this.isSingle)) this.pool.router.layout = new Layout(reply);
+    this.layout = new Layout(reply);
+    if (this.pool.addresses.length > 1 && (this.#route ?? this.isSingle)) this.pool.router.layout = this.layout;
   }
 
   /** Stops the workers before the connections, which their handlers may still need. */

@@ -5,27 +5,17 @@ import { keyWords, type Scope } from "./client.js";
 import { Denied, NotFound, Unavailable } from "./errors.js";
 import { SNAPSHOT_PREFIX } from "./events.js";
 import { ERASE_MS, POLL_MS, STREAM_BYTES_MAX } from "./limits.js";
+import { isKeyMismatch, otherScope } from "./snapshots.js";
 
 type Reply = Partial<Record<"pending" | "skipped" | "unreadable" | "other_streams" | "unchecked_partitions", number>>;
 
-export async function erase({ client, key }: Scope, stream: string, options: { reason?: string }): Promise<void> {
+export async function erase(scope: Scope, stream: string, options: { reason?: string }): Promise<void> {
   checkOptions(options, ["reason"]);
-  const snapshots = SNAPSHOT_PREFIX + checkName("a stream's name", stream);
-  const rest = [...keyWords(key), ...(options.reason === undefined ? [] : ["REASON", options.reason])];
-  const send = (name: string): Promise<Reply> =>
-    client.request(["EERASE", "STREAM", name, ...rest], { target: key ?? name, block: ERASE_MS, use: "wait" });
+  checkName("a stream's name", stream);
+  const { client } = scope;
   for (let deadline; ; await client.pause(POLL_MS)) {
     // The events go first, so that later loads cannot save another snapshot of them.
-    const replies = [await send(stream)];
-    try {
-      if (Buffer.byteLength(snapshots) <= STREAM_BYTES_MAX) replies.push(await send(snapshots));
-    } catch (error) {
-      if (error instanceof Denied) {
-        const remedy = `let the user append to '${snapshots}', and repeat the call`;
-        throw new Denied(`erased the events, but not the snapshots (${error.message}): ${remedy}`, { code: error.code });
-      }
-      if (!(error instanceof NotFound)) throw error;
-    }
+    const replies = [await send(scope, stream, options.reason), ...(await eraseSnapshots(scope, stream, options.reason))];
     if (replies.some((reply) => reply.unreadable)) {
       const problem = `failed to erase corrupt events of stream '${stream}'`;
       throw new Unavailable(`${problem}: repair the data, and repeat the call`, { code: "READERR" });
@@ -44,4 +34,33 @@ export async function erase({ client, key }: Scope, stream: string, options: { r
       throw new Unavailable(`${problem}: check that all nodes are up, and repeat the call`);
     }
   }
+}
+
+async function eraseSnapshots(scope: Scope, stream: string, reason?: string): Promise<Reply[]> {
+  const snapshots = SNAPSHOT_PREFIX + stream;
+  if (Buffer.byteLength(snapshots) > STREAM_BYTES_MAX) return [];
+  const other = otherScope(scope, stream);
+  const replies = [];
+  let count = 0; // This counts the streams with that name, under all keys.
+  for (const each of other ? [scope, other] : [scope]) {
+    try {
+      const { other_streams = 0, ...reply } = await send(each, snapshots, reason);
+      replies.push(reply);
+      count = Math.max(count, 1 + other_streams);
+    } catch (error) {
+      if (error instanceof Denied) {
+        const remedy = `let the user append to '${snapshots}', and repeat the call`;
+        throw new Denied(`erased the events, but not the snapshots (${error.message}): ${remedy}`, { code: error.code });
+      }
+      if (error instanceof NotFound) count = Math.max(count, Number(/but under (\d+) other/.exec(error.message)?.[1] ?? 0));
+      else if (isKeyMismatch(error)) count = Math.max(count, 1);
+      else throw error;
+    }
+  }
+  return [...replies, { other_streams: Math.max(0, count - replies.length) }];
+}
+
+function send({ client, key }: Scope, stream: string, reason?: string): Promise<Reply> {
+  const words = ["EERASE", "STREAM", stream, ...keyWords(key), ...(reason === undefined ? [] : ["REASON", reason])];
+  return client.request(words, { target: key ?? stream, block: ERASE_MS, use: "wait" });
 }

@@ -9,7 +9,7 @@ import { Invalid, Removed } from "./errors.js";
 import { decodeData, type Page } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
-import { Snapshots, type Snapshot } from "./snapshots.js";
+import { otherScope, Snapshots, type Snapshot } from "./snapshots.js";
 import type { AnyEvent, Loaded, Model } from "./types.js";
 
 // Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
@@ -27,6 +27,18 @@ export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, 
     const problem = "a load passes events of every type to evolve, even those that it does not know";
     warnings.once("events", "", problem, "list the known types in `events` of connect, so that another one fails the load");
   }
+  try {
+    return await loadIn(scope, model, stream);
+  } catch (error) {
+    // Only a trim justifies the search under the other key, which most loads would not need.
+    const other = error instanceof Removed && error.isTrimmed && model.snapshot !== undefined && otherScope(scope, stream);
+    if (!other) throw error;
+    return loadIn(other, model, stream);
+  }
+}
+
+async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
+  const { warnings } = scope.client;
   const name = model.snapshot;
   const snapshots = name === undefined ? undefined : await Snapshots.open<S>(scope, stream, name, model.erased !== undefined);
   const newest = snapshots?.newest;

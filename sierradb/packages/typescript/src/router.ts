@@ -33,7 +33,13 @@ export class Layout {
   bucket(target: Target): number | undefined {
     if (this.#rule === "single") return this.#bucketOfKey("");
     if (typeof target !== "string") return typeof target === "number" ? target % this.reply.num_buckets : undefined;
-    return this.#bucketOfKey((this.#rule === "braces" && /^[^{]*\{([^}]+)\}/.exec(target)?.[1]) || target);
+    return this.#bucketOfKey(this.keyText(target));
+  }
+
+  /** Returns the part of a name that decides its key. */
+  keyText(name: string): string {
+    if (this.#rule === "single") return "";
+    return (this.#rule === "braces" && /^[^{]*\{([^}]+)\}/.exec(name)?.[1]) || name;
   }
 
   #bucketOfKey(text: string): number {

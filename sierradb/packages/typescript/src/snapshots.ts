@@ -5,7 +5,7 @@
 
 import { debug, keyWords, type Scope } from "./client.js";
 import { decodeState, encodeState } from "./codec.js";
-import { Conflict, Denied } from "./errors.js";
+import { Conflict, Denied, Invalid } from "./errors.js";
 import { NOTICE_TYPE } from "./event-types.js";
 import { SNAPSHOT_PREFIX, SNAPSHOT_TYPE, type Page } from "./events.js";
 import * as limits from "./limits.js";
@@ -35,9 +35,10 @@ export class Snapshots<S> {
   #version: Version = "empty";
 
   private constructor(
-    private readonly scope: Scope, stream: string, private readonly name: string, private readonly followsErasures: boolean,
+    private readonly scope: Scope, private readonly source: string,
+    private readonly name: string, private readonly followsErasures: boolean,
   ) {
-    this.#stream = SNAPSHOT_PREFIX + stream;
+    this.#stream = SNAPSHOT_PREFIX + source;
     this.schema = name;
   }
 
@@ -68,7 +69,13 @@ export class Snapshots<S> {
     }
     try {
       const event = { stream, type: SNAPSHOT_TYPE, payload, metadata: `${version} ${eventId} ${this.schema}`, tags: [] };
-      await write(this.scope, { id: writeId(), expected: new Map([[stream, this.#version]]), events: [event], timeout: 0 });
+      const send = (scope: Scope) =>
+        write(scope, { id: writeId(), expected: new Map([[stream, this.#version]]), events: [event], timeout: 0 });
+      await send(this.scope).catch((error: unknown) => {
+        const other = isKeyMismatch(error) && otherScope(this.scope, this.source);
+        if (!other) throw error;
+        return send(other);
+      });
     } catch (error) {
       // It is normal that another load is faster, or that the user may only read.
       if (error instanceof Conflict || error instanceof Denied) debug("failed to save a snapshot: %s", error.message);
@@ -128,4 +135,19 @@ export class Snapshots<S> {
     const words = ["ESCAN", this.#stream, ...span, ...keyWords(key), "FIELDS", HEADER.length + more.length, ...HEADER, ...more];
     return client.request(words, { target: key ?? this.#stream });
   }
+}
+
+/**
+ * Returns the other scope in which the stream can have snapshots. A stream with its default key can be loaded with and
+ * without `keyed`. Without it, the snapshots get the default key of their own stream.
+ */
+export function otherScope(scope: Scope, stream: string): Scope | undefined {
+  const { client, key } = scope;
+  const [own, events, snapshots] = [key ?? stream, stream, SNAPSHOT_PREFIX + stream].map((it) => client.layout.keyText(it));
+  return own === events && events !== snapshots ? { client, key: key === undefined ? stream : undefined } : undefined;
+}
+
+/** Whether the partition has the stream under another key. Reads do find such a stream. */
+export function isKeyMismatch(error: unknown): boolean {
+  return error instanceof Invalid && error.message.includes("partition key must be the same");
 }

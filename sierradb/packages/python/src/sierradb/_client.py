@@ -100,7 +100,7 @@ class Client:
         self._pid = os.getpid()
 
     async def open(self) -> None:
-        layout = Layout(await self.request(_HELLO_LAYOUT))
+        self.layout = layout = Layout(await self.request(_HELLO_LAYOUT))
         self.is_single = layout.is_single
         if len(self._addresses) > 1 and (self.is_single if self._route is None else self._route):
             self._router.layout = layout

@@ -8,7 +8,7 @@ from . import _limits as limits
 from ._client import Client
 from ._errors import Invalid, Removed
 from ._events import check_stream, key_words, undecodable
-from ._snapshots import Snapshot, Snapshots
+from ._snapshots import Snapshot, Snapshots, snapshot_keys
 from ._values import Loaded, Model, S
 
 # Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
@@ -18,6 +18,17 @@ _FIELDS_WITH_ID = (b"FIELDS", b"3", b"event_name", b"payload", b"event_id")
 
 async def load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
     check_stream(stream)
+    try:
+        return await _load(client, key, model, stream)
+    except Removed as error:
+        # Only a trim justifies the search under the other key, which most loads would not need.
+        others = snapshot_keys(client, key, stream)[1:]
+        if not (others and error.is_trimmed and model.snapshot is not None):
+            raise
+    return await _load(client, others[0], model, stream)
+
+
+async def _load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
     snapshots = None if model.snapshot is None else Snapshots(client, key, model, stream)
     start = await snapshots.newest() if snapshots else None
     end = None

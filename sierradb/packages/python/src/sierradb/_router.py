@@ -37,10 +37,14 @@ class Layout:
             return self._only_bucket
         if not isinstance(target, str):
             return target % self._bucket_count if isinstance(target, int) else None
+        return self._bucket_of_key(self.key_text(target))
+
+    def key_text(self, name: str) -> str:
+        """Returns the part of a name that decides its key."""
         if self._has_braces:
-            inner, brace, _ = target.partition("{")[2].partition("}")
-            target = inner if inner and brace else target
-        return self._bucket_of_key(target)
+            inner, brace, _ = name.partition("{")[2].partition("}")
+            return inner if inner and brace else name
+        return "" if self.is_single else name
 
     def _bucket_of_key(self, text: str) -> int:
         name = _KEY_NAMESPACE + text.encode(errors="replace")

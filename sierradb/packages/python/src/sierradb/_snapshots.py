@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from . import _limits as limits
 from ._client import Client
 from ._compare import state_change
-from ._errors import Conflict, Denied, Error
+from ._errors import Conflict, Denied, Error, Invalid
 from ._events import SNAPSHOT_PREFIX, SNAPSHOT_TYPE, Encoded, key_words
 from ._log import log
 from ._types import NOTICE_PREFIX
@@ -126,8 +126,14 @@ class Snapshots:
         metadata = f"{end.version} {end.event_id.decode()} {self._schema}".encode()
         event = Encoded(self._name, SNAPSHOT_TYPE, payload, metadata, ())
         check = ("CHECK", "STREAM", self._name, self._version)
+        key, *others = snapshot_keys(self._client, self._key, self._stream)
         try:
-            await write(self._client, self._key, write_id(None), check, [event], timeout=0)
+            try:
+                await write(self._client, key, write_id(None), check, [event], timeout=0)
+            except Invalid as error:
+                if not (others and is_key_mismatch(error)):
+                    raise
+                await write(self._client, others[0], write_id(None), check, [event], timeout=0)
         except (Conflict, Denied) as error:  # another load was faster, or the user may only read
             log.info("failed to save a snapshot of stream %r: %s", self._stream, error)
         except Error as error:
@@ -149,3 +155,20 @@ class Snapshots:
             f"snapshot {self._model.snapshot}",
         )
         return None
+
+
+def snapshot_keys(client: Client, key: str | None, stream: str) -> list[str | None]:
+    """Returns the store's key, and any other one under which the stream can have snapshots.
+
+    A stream with its default key can be loaded with and without `keyed`. Without it, the snapshots
+    get the default key of their own stream.
+    """
+    text = client.layout.key_text
+    if text(key or stream) == text(stream) != text(SNAPSHOT_PREFIX + stream):
+        return [key, stream if key is None else None]
+    return [key]
+
+
+def is_key_mismatch(error: Error) -> bool:
+    """Whether the partition has the stream under another key. Reads do find such a stream."""
+    return "partition key must be the same" in str(error)
