@@ -102,11 +102,19 @@ impl<S, E> Model<S, E> {
     async fn load_in(&self, store: &Store<E>, stream: &str) -> Result<(S, Option<u64>), Error> {
         let mut replay = Replay::new(&store.scope, stream, self);
         let snapshots = match (&self.format, self.erased) {
-            (Some(format), None) => Snapshots::read(&store.scope, stream, format.schema).await?,
+            (Some(format), None) => Snapshots::read(&store.scope, stream, format.schema).await,
             (Some(format), Some(_)) => {
-                Snapshots::read_after_erasures(&store.scope, stream, format.schema).await?
+                Snapshots::read_after_erasures(&store.scope, stream, format.schema).await
             }
-            (None, _) => None,
+            (None, _) => Ok(None),
+        };
+        let snapshots = match snapshots {
+            Err(Error::Denied { message, .. }) => {
+                tracing::debug!(error = message, "loading without a snapshot");
+                replay.denied = Some(message);
+                None
+            }
+            snapshots => snapshots?,
         };
         let (Some(format), Some(mut snapshots)) = (&self.format, snapshots) else {
             let state = self.replay(store, &mut replay, None).await?;
@@ -158,7 +166,10 @@ impl<S, E> Model<S, E> {
                     .apply(store, state, stream, &event_type, &event.payload)
                     .map_err(|error| decode_error(stream, event.stream_version, &error))?,
                 Some(erased) => erased(state, replay.erased_type(&event_type)),
-                None => return Err(replay.erased_error(event.stream_version)),
+                None => {
+                    let advice = "give the model an `erased` function, ";
+                    return Err(replay.erased_error(event.stream_version, advice));
+                }
             };
         }
         Ok(state)
@@ -184,7 +195,8 @@ struct Replay<'a> {
     stream: &'a str,
     /// The model's name for its snapshots.
     schema: Option<&'static str>,
-    accepts_erased: bool,
+    /// The reason why the user may not use the snapshots.
+    denied: Option<String>,
     page: std::vec::IntoIter<(LastEvent, LoadedEvent)>,
     has_more: bool,
     last: Option<LastEvent>,
@@ -197,7 +209,7 @@ impl<'a> Replay<'a> {
             scope,
             stream,
             schema: model.format.as_ref().map(|it| it.schema),
-            accepts_erased: model.erased.is_some(),
+            denied: None,
             page: Vec::new().into_iter(),
             has_more: true,
             last: None,
@@ -243,9 +255,7 @@ impl<'a> Replay<'a> {
         if page.trimmed > trimmed_max {
             // An erasure of the stream also removes the snapshot that covered the trimmed events.
             return Err(match events_with_ids(page)?.into_iter().next() {
-                Some((_, event)) if event.is_erased && !self.accepts_erased => {
-                    self.erased_error(event.stream_version)
-                }
+                Some((_, event)) if event.is_erased => self.erased_error(event.stream_version, ""),
                 _ => self.trimmed_error(),
             });
         }
@@ -267,22 +277,26 @@ impl<'a> Replay<'a> {
         event_type
     }
 
-    fn erased_error(&self, version: u64) -> Error {
+    fn erased_error(&self, version: u64, advice: &str) -> Error {
         let stream = self.stream.to_owned();
         let message = format!(
-            "stream {stream:?} has an erased event at version {version}: give the model an `erased` function, match Removed and treat the entity as deleted, or use read to get the remaining events"
+            "stream {stream:?} has an erased event at version {version}: {advice}match Removed and treat the entity as deleted, or use read to get the remaining events"
         );
         Error::Removed { message, stream, is_trimmed: false }
     }
 
     fn trimmed_error(&self) -> Error {
         let stream = self.stream.to_owned();
-        let missing = match self.schema {
-            Some(schema) => format!("no usable snapshot {schema:?} covers them"),
-            None => "the model has no snapshots".to_owned(),
+        let remedy = "load it with a model whose snapshot still exists";
+        let (missing, remedy) = match (&self.denied, self.schema) {
+            (Some(denied), _) => {
+                (format!("the user may not use its snapshots ({denied})"), "grant that permission")
+            }
+            (None, Some(schema)) => (format!("no usable snapshot {schema:?} covers them"), remedy),
+            (None, None) => ("the model has no snapshots".to_owned(), remedy),
         };
         let message = format!(
-            "stream {stream:?} has trimmed events, and {missing}: load it with a model whose snapshot still exists, or use read to get the remaining events"
+            "stream {stream:?} has trimmed events, and {missing}: {remedy}, or use read to get the remaining events"
         );
         Error::Removed { message, stream, is_trimmed: true }
     }

@@ -73,7 +73,7 @@ impl<'a> Snapshots<'a> {
                         "loading without snapshots, because erasures cannot be checked: allow ESINFO for the stream and for sierradb.erased.*"
                     );
                 }
-                None
+                return Err(error);
             }
             schema => schema?,
         };
@@ -148,13 +148,7 @@ impl<'a> Snapshots<'a> {
             return Ok(None);
         }
         let words = words!["ESCAN", &snapshots, "+", "-", key, "COUNT", "1"];
-        let mut page = match self.scope.request(words, &snapshots).await {
-            Err(error @ Error::Denied { .. }) => {
-                tracing::debug!(%error, "loading without a snapshot");
-                return Ok(None);
-            }
-            reply => TaggedBatch::read(&reply?)?,
-        };
+        let mut page = TaggedBatch::read(&self.scope.request(words, &snapshots).await?)?;
         let newest = page.events.pop();
         self.version = expected_version(
             newest.as_ref().map(|it| it.stream_version).or(page.trimmed.checked_sub(1)),

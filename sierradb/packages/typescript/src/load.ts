@@ -5,7 +5,7 @@
 
 import { check, checkName } from "./checks.js";
 import { keyWords, type Scope } from "./client.js";
-import { Invalid, Removed } from "./errors.js";
+import { Denied, Invalid, Removed } from "./errors.js";
 import { decodeData, type Page } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
@@ -40,13 +40,14 @@ export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, 
 async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
   const { warnings } = scope.client;
   const name = model.snapshot;
-  const snapshots = name === undefined ? undefined : await Snapshots.open<S>(scope, stream, name, model.erased !== undefined);
+  const opened = name === undefined ? undefined : await Snapshots.open<S>(scope, stream, name, model.erased !== undefined);
+  const [snapshots, denied] = opened instanceof Denied ? [undefined, opened] : [opened];
   const newest = snapshots?.newest;
   const isOutdated = newest && newest.schema !== snapshots.schema;
   let start = isOutdated ? undefined : newest;
   let end;
   try {
-    while (!(end = await replay(scope, model, stream, start))) start = undefined;
+    while (!(end = await replay(scope, model, stream, start, denied))) start = undefined;
   } catch (error) {
     // Only the outdated snapshot still has the effect of the trimmed events.
     if (!(isOutdated && error instanceof Removed && (end = await replay(scope, model, stream, newest)))) throw error;
@@ -61,7 +62,7 @@ async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, s
 
 /** Applies the events after `start`. Returns undefined if it does not belong to the stream. */
 async function replay<S, E extends AnyEvent>(
-  { client, key }: Scope, model: Model<S, E>, stream: string, start?: Snapshot<S>,
+  { client, key }: Scope, model: Model<S, E>, stream: string, start?: Snapshot<S>, denied?: Denied,
 ): Promise<Snapshot<S> | undefined> {
   let { state, version, eventId }: Snapshot<S> = start ?? { state: model.initial(), version: -1 };
   const fields = model.snapshot === undefined ? FIELDS : FIELDS_WITH_ID;
@@ -72,8 +73,8 @@ async function replay<S, E extends AnyEvent>(
     const { events, trimmed = 0, has_more } = await client.request<Page<[Text, Buffer | null, Text?]>>(words, options);
     if (trimmed > (start ? 1 : 0)) {
       // An erasure of the stream also removes the snapshot that covered the trimmed events.
-      if (events[0] && !events[0][1] && !model.erased) throw erasedError(stream, first + trimmed);
-      throw trimmedError(stream, model.snapshot);
+      if (events[0] && !events[0][1]) throw erasedError(stream, first + trimmed, "");
+      throw trimmedError(stream, model.snapshot, denied);
     }
     if (start && !trimmed) {
       const [, payload, id] = events.shift() ?? [];
@@ -86,7 +87,7 @@ async function replay<S, E extends AnyEvent>(
       const stored = name.toString();
       const type = client.types.newest(stored);
       if (!payload) {
-        if (!model.erased) throw erasedError(stream, version);
+        if (!model.erased) throw erasedError(stream, version, "give the model a function `erased`, ");
         state = model.erased(state, type);
         continue;
       }
@@ -101,13 +102,14 @@ async function replay<S, E extends AnyEvent>(
   }
 }
 
-function erasedError(stream: string, version: number): Removed {
-  const remedy = `give the model a function \`erased\`, catch Removed and treat the entity as deleted, ${OR_READ}`;
+function erasedError(stream: string, version: number, advice: string): Removed {
+  const remedy = `${advice}catch Removed and treat the entity as deleted, ${OR_READ}`;
   return new Removed(`version ${version} of stream '${stream}' is erased: ${remedy}`, { stream, isTrimmed: false });
 }
 
-function trimmedError(stream: string, snapshot?: string): Removed {
-  const missing = snapshot === undefined ? "the model has no snapshots" : `no usable snapshot '${snapshot}' covers them`;
-  const remedy = `load it with a model whose snapshot still exists, ${OR_READ}`;
+function trimmedError(stream: string, snapshot?: string, denied?: Denied): Removed {
+  let missing = snapshot === undefined ? "the model has no snapshots" : `no usable snapshot '${snapshot}' covers them`;
+  if (denied) missing = `the user may not use its snapshots (${denied.message})`;
+  const remedy = `${denied ? "grant that permission" : "load it with a model whose snapshot still exists"}, ${OR_READ}`;
   return new Removed(`stream '${stream}' has trimmed events, and ${missing}: ${remedy}`, { stream, isTrimmed: true });
 }

@@ -42,18 +42,20 @@ export class Snapshots<S> {
     this.schema = name;
   }
 
-  /** Returns undefined if the stream has no snapshots that this load can use. */
-  static async open<S>(scope: Scope, stream: string, name: string, followsErasures: boolean): Promise<Snapshots<S> | undefined> {
+  /** Returns undefined if the stream cannot have snapshots, and the refusal if the user may not use them. */
+  static async open<S>(
+    scope: Scope, stream: string, name: string, followsErasures: boolean,
+  ): Promise<Snapshots<S> | Denied | undefined> {
     if (Buffer.byteLength(SNAPSHOT_PREFIX + stream) > limits.STREAM_BYTES_MAX) return undefined;
     const snapshots = new Snapshots<S>(scope, stream, name, followsErasures);
-    if (followsErasures && !(await snapshots.#readLastErasure(stream))) return undefined;
     try {
+      if (followsErasures && !(await snapshots.#readLastErasure(stream))) return undefined;
       await snapshots.#readNewest();
       return snapshots;
     } catch (error) {
       if (!(error instanceof Denied)) throw error;
       debug("loading without a snapshot: %s", error.message);
-      return undefined;
+      return error;
     }
   }
 
@@ -83,7 +85,7 @@ export class Snapshots<S> {
     }
   }
 
-  /** Returns false if the stream is empty, or if the user may not know. */
+  /** Returns false if the stream is empty. */
   async #readLastErasure(stream: string): Promise<boolean> {
     const { client, key } = this.scope;
     const options = { target: key ?? stream };
@@ -98,7 +100,7 @@ export class Snapshots<S> {
       if (!(error instanceof Denied)) throw error;
       const problem = `the model '${this.name}' loads without snapshots, because it may not look for erasures`;
       client.warnings.once("esinfo", this.name, problem, `allow the user ESINFO, also on the streams ${NOTICE_TYPE}.*`);
-      return false;
+      throw error;
     }
   }
 

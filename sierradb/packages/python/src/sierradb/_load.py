@@ -6,7 +6,7 @@ and including that event.
 
 from . import _limits as limits
 from ._client import Client
-from ._errors import Invalid, Removed
+from ._errors import Denied, Invalid, Removed
 from ._events import check_stream, key_words, undecodable
 from ._snapshots import Snapshot, Snapshots, snapshot_keys
 from ._values import Loaded, Model, S
@@ -31,14 +31,14 @@ async def load(client: Client, key: str | None, model: Model[S], stream: str) ->
 async def _load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
     snapshots = None if model.snapshot is None else Snapshots(client, key, model, stream)
     start = await snapshots.newest() if snapshots else None
-    end = None
+    end, denied = None, snapshots.denied if snapshots else None
     if snapshots and start and snapshots.is_outdated:
         try:
-            end, start = await _replay(client, key, model, stream, None), None
+            end, start = await _replay(client, key, model, stream, None, None), None
         except Removed:
             snapshots.keep_outdated()
     while end is None:
-        if (end := await _replay(client, key, model, stream, start)) is None:
+        if (end := await _replay(client, key, model, stream, start, denied)) is None:
             start = None
     if snapshots and end.version - (start.version if start else -1) >= limits.SNAPSHOT_INTERVAL:
         await snapshots.save(end)
@@ -46,7 +46,12 @@ async def _load(client: Client, key: str | None, model: Model[S], stream: str) -
 
 
 async def _replay(
-    client: Client, key: str | None, model: Model[S], stream: str, start: Snapshot | None
+    client: Client,
+    key: str | None,
+    model: Model[S],
+    stream: str,
+    start: Snapshot | None,
+    denied: Denied | None,
 ) -> Snapshot | None:
     """Applies the events after `start`. Returns None if it does not belong to the stream."""
     state, version, event_id = start or (model.initial(), -1, b"")
@@ -67,14 +72,14 @@ async def _replay(
             start = None
         if trimmed:
             # An erasure of the stream also removes the snapshot that covered the trimmed events.
-            if rows and rows[0][1] is None and model.erased is None:
-                raise _erased(stream, version + trimmed + 1)
-            raise _trimmed(stream, model.snapshot)
+            if rows and rows[0][1] is None:
+                raise _erased(stream, version + trimmed + 1, "")
+            raise _trimmed(stream, model.snapshot, denied)
         for row in rows:
             version += 1
             if row[1] is None:
                 if model.erased is None:
-                    raise _erased(stream, version)
+                    raise _erased(stream, version, "give the model an `erased` function, ")
                 state = model.erased(state, client.types.current_name(row[0].decode()))
                 continue
             try:
@@ -93,21 +98,24 @@ async def _replay(
             return Snapshot(state, version, event_id)
 
 
-def _erased(stream: str, version: int) -> Removed:
+def _erased(stream: str, version: int, advice: str) -> Removed:
     return Removed(
-        f"version {version} of stream {stream!r} is erased: give the model an `erased` function, "
+        f"version {version} of stream {stream!r} is erased: {advice}"
         "catch Removed and treat the entity as deleted, or use read to get the remaining events",
         stream=stream,
     )
 
 
-def _trimmed(stream: str, snapshot: str | None) -> Removed:
+def _trimmed(stream: str, snapshot: str | None, denied: Denied | None) -> Removed:
     missing = "the model has no snapshots"
-    if snapshot is not None:
+    remedy = "load it with a model whose snapshot still exists"
+    if denied:
+        missing, remedy = f"the user may not use its snapshots ({denied})", "grant that permission"
+    elif snapshot is not None:
         missing = f"no usable snapshot {snapshot!r} covers them"
     return Removed(
-        f"stream {stream!r} has trimmed events, and {missing}: load it with a model whose "
-        "snapshot still exists, or use read to get the remaining events",
+        f"stream {stream!r} has trimmed events, and {missing}: {remedy}, "
+        "or use read to get the remaining events",
         stream=stream,
         is_trimmed=True,
     )

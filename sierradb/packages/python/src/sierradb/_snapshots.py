@@ -36,6 +36,7 @@ class Snapshots:
         self._name = SNAPSHOT_PREFIX + stream
         self._schema = self._found_schema = str(model.snapshot)
         self._version: Version | None = None  # None if the stream of snapshots cannot be used
+        self.denied: Denied | None = None
 
     @property
     def is_outdated(self) -> bool:
@@ -58,6 +59,7 @@ class Snapshots:
             row = await self._find()
         except Denied as error:
             log.info("loading without a snapshot: %s", error)
+            self.denied = error
             return None
         if row is None or row[3] is None:
             return None
