@@ -2,6 +2,8 @@
 
 import { types } from "node:util";
 
+const FIELD = /^[a-z_$]+\d?$/i;
+
 /** A name for the whole value, and then the keys that lead to a part of it. */
 export type Path = PropertyKey[];
 
@@ -42,7 +44,7 @@ export function difference(name: string, value: unknown, copy: unknown, kind: "s
     const [keys, otherKeys] = [keysOf(a), keysOf(b)];
     if (!isState && Array.isArray(a) && a.length !== (b as unknown[]).length) return "has another length";
     for (const key of keys) {
-      path.push(key);
+      path.push(Array.isArray(a) && /^\d+$/.test(String(key)) ? Number(key) : key);
       const [own, other] = [a, b].map((object) => Object.getOwnPropertyDescriptor(object, key));
       if (!other) return "is lost";
       if (isState && (own!.enumerable !== other.enumerable || !own!.get !== !other.get)) return "is another kind of property";
@@ -62,8 +64,10 @@ export function difference(name: string, value: unknown, copy: unknown, kind: "s
   return problem === undefined ? undefined : { path: showPath(path), problem };
 }
 
-export function showPath(path: readonly PropertyKey[]): string {
-  return path.map((key, index) => (!index ? key : /^\d+$/.test(String(key)) ? `[${String(key)}]` : `.${String(key)}`)).join("");
+/** Hides the keys that are not fields, because they are data. Without a schema, only its form tells what a key is. */
+export function showPath([name, ...keys]: Path, isField = (key: string) => FIELD.test(key)): string {
+  const steps = keys.map((key) => (typeof key === "number" ? `[${key}]` : isField(String(key)) ? `.${String(key)}` : "[…]"));
+  return String(name) + steps.join("");
 }
 
 function isObject(value: unknown): value is object {

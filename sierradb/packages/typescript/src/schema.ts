@@ -24,6 +24,7 @@ export interface Format {
 }
 
 export class Schema {
+  readonly #schema: StandardSchema;
   readonly #standard: StandardSchema["~standard"];
   /** The sets of added keys that are known not to depend on the time of the read. */
   readonly #timeless = new Set<string>();
@@ -32,10 +33,19 @@ export class Schema {
     const isSchema = typeof schema?.["~standard"]?.validate === "function";
     check(isSchema, `events.${type} is not a Standard Schema: pass one, such as a schema of zod or valibot`);
     check(!("async" in schema && schema.async === true), `events.${type} is asynchronous: use a synchronous schema`);
+    this.#schema = schema;
     this.#standard = schema["~standard"];
   }
 
   validate(data: unknown): unknown {
+    const result = this.#run(data);
+    if (!result.issues) return result.value;
+    const names = namesIn(this.#schema);
+    const paths = result.issues.map(({ path = [] }) => showPath(["data", ...path.map(keyOf)], (key) => names.has(key)));
+    throw new Invalid(`the schema refuses ${[...new Set(paths)].slice(0, limits.ISSUES_MAX).join(", ")}`);
+  }
+
+  #run(data: unknown) {
     let result;
     try {
       result = this.#standard.validate(data);
@@ -47,9 +57,7 @@ export class Schema {
       result.then(undefined, () => {}); // A rejection would end the process.
       throw new Invalid(ASYNCHRONOUS);
     }
-    if (!result.issues) return result.value;
-    const paths = result.issues.map(({ path = [] }) => showPath(["data", ...path.map(keyOf)]));
-    throw new Invalid(`the schema refuses ${[...new Set(paths)].slice(0, limits.ISSUES_MAX).join(", ")}`);
+    return result;
   }
 
   encode(input: unknown, format: Format): Text {
@@ -90,11 +98,11 @@ export class Schema {
     for (const path of missing.values()) {
       let result;
       try {
-        result = this.validate(withForeign(data, path.slice(1)));
+        result = this.#run(withForeign(data, path.slice(1)));
       } catch {
         continue;
       }
-      const isUsed = difference("data", value, result, "data");
+      const isUsed = result.issues || difference("data", value, result.value, "data");
       check(isUsed, `the schema would strip ${showPath(path)}: add that key to the schema, or leave it out of the data`);
     }
   }
@@ -119,9 +127,9 @@ function withDefaults(input: unknown, output: unknown, path: Path, changes: Chan
     const [own, other] = [input, others].map((fields) => (Object.hasOwn(fields, key) ? fields[key] : undefined));
     const inner = [...path, key];
     if ((own === undefined) !== (other === undefined)) {
-      const name = showPath(inner.filter((it) => typeof it !== "number"));
+      const name = JSON.stringify(inner.filter((it) => typeof it !== "number"));
       // Items can match different members of a union, but a long array must leave room for other keys.
-      const place = changes.missing.size < limits.MISSING_KEYS_MAX / 2 ? showPath(inner) : name;
+      const place = changes.missing.size < limits.MISSING_KEYS_MAX / 2 ? JSON.stringify(inner) : name;
       if (own === undefined) changes.added.add(name);
       else if (changes.missing.size < limits.MISSING_KEYS_MAX) changes.missing.set(place, inner);
     }
@@ -147,6 +155,18 @@ function toPlain(value: unknown): unknown {
 
 function hasFields(value: unknown): value is Fields {
   return Object.prototype.toString.call(value) === "[object Object]" && typeof (value as Fields).toJSON !== "function";
+}
+
+/** A Standard Schema does not list its fields, but libraries keep them as properties. No getter is run. */
+function namesIn(schema: object): Set<string> {
+  const [names, nodes] = [new Set<string>(), new Set([schema])];
+  for (const node of nodes) {
+    for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(node))) {
+      names.add(name);
+      if (typeof value === "object" && value !== null) nodes.add(value as object);
+    }
+  }
+  return names;
 }
 
 function keyOf(segment: PropertyKey | { key: PropertyKey }): PropertyKey {

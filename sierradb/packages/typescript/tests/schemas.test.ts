@@ -25,7 +25,7 @@ async function roundTrip(schema: StandardSchema, data: unknown, options: Pick<Co
     results.push(result);
     return result;
   };
-  const Tried: StandardSchema = { "~standard": { validate } };
+  const Tried = { schema, "~standard": { validate } }; // Errors name only the fields that they find in it.
   await using store = await connect(server.address, { ...options, events: { Tried } });
   const stream = randomUUID();
   await store.append(stream, { type: "Tried", data });
@@ -55,6 +55,10 @@ test("data that a schema would refuse, strip or change is refused by its path, w
   const cases: [StandardSchema, unknown, RegExp][] = [
     [z.object({ rooms: z.array(z.int()) }), { rooms: [1, "secret"] }, /refuses data\.rooms\[1\]/],
     [v.object({ rooms: v.array(v.number()) }), { rooms: ["secret"] }, /refuses data\.rooms\[0\]/],
+    [z.object({ owed: z.record(z.string(), z.object({ sum: z.int() })) }), { owed: { secret: {} } }, /refuses data\.owed\[…\]\.sum/],
+    [v.record(v.string(), v.object({ sum: v.number() })), { secret: { sum: "" } }, /refuses data\[…\]\.sum/],
+    [z.record(z.string(), z.object({})), { "secret@example.org": { name: "" } }, /strip data\[…\]\.name/],
+    [z.any(), { "secret@example.org": { 5550100: NaN } }, /not finite in data\[…\]\[…\]/],
     [z.object({ guests: z.array(z.object({})) }), { guests: [{ name: "secret" }] }, /strip data\.guests\[0\]\.name/],
     [v.object({ id: v.optional(v.string(), () => randomUUID()) }), { name: "secret" }, /strip data\.name/],
     [z.object({ a: z.int() }).transform(({ a }) => `${a}`), { a: 1, name: "secret" }, /strip data\.name/],
