@@ -27,7 +27,7 @@ const SEARCH_FIELDS: FieldList = FieldList::new(EventField::StreamVersion)
 
 /// The snapshots that one load can use.
 pub(super) struct Snapshots<'a> {
-    scope: &'a KeyedSession,
+    scope: KeyedSession,
     /// The stream of the events.
     stream: &'a str,
     /// The model's name for its schema.
@@ -82,7 +82,7 @@ impl<'a> Snapshots<'a> {
     }
 
     fn new(scope: &'a KeyedSession, stream: &'a str, name: &'static str) -> Self {
-        let (schema, version) = (name.to_owned(), ExpectedVersion::Empty);
+        let (scope, schema, version) = (scope.clone(), name.to_owned(), ExpectedVersion::Empty);
         Self { scope, stream, name, schema, tracks_erasures: false, version, newest: None }
     }
 
@@ -126,9 +126,9 @@ impl<'a> Snapshots<'a> {
         };
         let (id, events) = (system::random_name(), [event]);
         let check = || stream_check(&snapshot_stream(self.stream), self.version);
-        let mut result = write(self.scope, &id, check(), &events, Some(Duration::ZERO)).await;
+        let mut result = write(&self.scope, &id, check(), &events, Some(Duration::ZERO)).await;
         if result.as_ref().is_err_and(is_key_mismatch)
-            && let Some(other) = other_scope(self.scope, self.stream)
+            && let Some(other) = other_scope(&self.scope, self.stream)
         {
             result = write(&other, &id, check(), &events, Some(Duration::ZERO)).await;
         }
@@ -143,12 +143,22 @@ impl<'a> Snapshots<'a> {
     }
 
     async fn find_newest(mut self) -> Result<Option<Self>, Error> {
-        let (snapshots, key) = (snapshot_stream(self.stream), self.scope.key_arguments());
+        let snapshots = snapshot_stream(self.stream);
         if snapshots.len() > STREAM_ID_MAX_BYTES {
             return Ok(None);
         }
-        let words = words!["ESCAN", &snapshots, "+", "-", key, "COUNT", "1"];
-        let mut page = TaggedBatch::read(&self.scope.request(words, &snapshots).await?)?;
+        let is_empty = |page: &TaggedBatch| page.events.is_empty() && page.trimmed == 0;
+        let mut page = scan_newest(&self.scope, &snapshots).await?;
+        // The server refuses a key for a stream that exists under its default key.
+        if self.scope.key.is_some()
+            && is_empty(&page)
+            && let Some(other) = other_scope(&self.scope, self.stream)
+        {
+            page = scan_newest(&other, &snapshots).await?;
+            if !is_empty(&page) {
+                self.scope = other;
+            }
+        }
         let newest = page.events.pop();
         self.version = expected_version(
             newest.as_ref().map(|it| it.stream_version).or(page.trimmed.checked_sub(1)),
@@ -161,7 +171,7 @@ impl<'a> Snapshots<'a> {
             && has_older
             && let Some(version) = self.search(&snapshots).await?
         {
-            let words = words!["ESCAN", &snapshots, version, version, key];
+            let words = words!["ESCAN", &snapshots, version, version, self.scope.key_arguments()];
             let mut page = TaggedBatch::read(&self.scope.request(words, &snapshots).await?)?;
             self.newest = page.events.pop().and_then(|it| self.parse(it));
         }
@@ -200,6 +210,11 @@ impl<'a> Snapshots<'a> {
             suffix.is_empty() || (self.tracks_erasures && suffix.starts_with(AFTER_ERASURE))
         })
     }
+}
+
+async fn scan_newest(scope: &KeyedSession, snapshots: &str) -> Result<TaggedBatch, Error> {
+    let words = words!["ESCAN", snapshots, "+", "-", scope.key_arguments(), "COUNT", "1"];
+    Ok(TaggedBatch::read(&scope.request(words, snapshots).await?)?)
 }
 
 /// Returns the other scope in which the stream can have snapshots. A stream with its default key can be loaded with and

@@ -35,7 +35,7 @@ export class Snapshots<S> {
   #version: Version = "empty";
 
   private constructor(
-    private readonly scope: Scope, private readonly source: string,
+    private scope: Scope, private readonly source: string,
     private readonly name: string, private readonly followsErasures: boolean,
   ) {
     this.#stream = SNAPSHOT_PREFIX + source;
@@ -105,7 +105,15 @@ export class Snapshots<S> {
   }
 
   async #readNewest(): Promise<void> {
-    const page = await this.#scan(["+", "-", "COUNT", 1], "payload");
+    const scanNewest = () => this.#scan(["+", "-", "COUNT", 1], "payload");
+    const own = this.scope;
+    let page = await scanNewest();
+    const other = own.key !== undefined && isEmpty(page) && otherScope(own, this.source);
+    if (other) {
+      // The server refuses a key for a stream that exists under its default key.
+      this.scope = other;
+      if (isEmpty((page = await scanNewest()))) this.scope = own;
+    }
     let [row] = page.events;
     this.#version = row?.[0] ?? (page.trimmed ? page.trimmed - 1 : "empty");
     if (row?.[3] && row[0] > 0 && !this.#headerOf(row)) {
@@ -147,6 +155,10 @@ export function otherScope(scope: Scope, stream: string): Scope | undefined {
   const { client, key } = scope;
   const [own, events, snapshots] = [key ?? stream, stream, SNAPSHOT_PREFIX + stream].map((it) => client.layout.keyText(it));
   return own === events && events !== snapshots ? { client, key: key === undefined ? stream : undefined } : undefined;
+}
+
+function isEmpty(page: Page<Row>): boolean {
+  return !page.events.length && !page.trimmed;
 }
 
 /** Whether the partition has the stream under another key. Reads do find such a stream. */

@@ -93,7 +93,12 @@ class Snapshots:
         return f"{_AFTER_ERASURE}{last.decode() if last else info[b'stream_version']}"
 
     async def _find(self) -> Any:
-        page = await self._scan(b"+", 1, _FIELDS)
+        page, key = await self._scan(b"+", 1, _FIELDS), self._key
+        if key and _is_empty(page) and None in snapshot_keys(self._client, key, self._stream):
+            # The server refuses a key for a stream that exists under its default key.
+            self._key = None
+            if _is_empty(page := await self._scan(b"+", 1, _FIELDS)):
+                self._key = key
         if not (rows := page[b"events"]):
             self._version = page[b"trimmed"] - 1 if b"trimmed" in page else "empty"
             return None
@@ -157,6 +162,10 @@ class Snapshots:
             f"snapshot {self._model.snapshot}",
         )
         return None
+
+
+def _is_empty(page: dict[bytes, Any]) -> bool:
+    return not page[b"events"] and b"trimmed" not in page
 
 
 def snapshot_keys(client: Client, key: str | None, stream: str) -> list[str | None]:
