@@ -77,11 +77,15 @@ class PydanticTest(TestCase):
         self.assertEqual(Codec([Scan]).encode("Scan", scan), payload)
         self.assertEqual(decode(Scan, payload), scan)
 
-    def test_an_upgrade_to_a_pydantic_dataclass_is_validated(self) -> None:
-        types = EventTypes(Codec([Visit]), {"Old": (Visit, dict)}, Warnings())
-        self.assertEqual(types.decode("a", "Old", b'{"slot":1}'), Visit(1))
-        with self.assertRaisesRegex(msgspec.ValidationError, "`slot`"):
-            types.decode("a", "Old", b'{"slot":-1}')
+    def test_an_upgrade_to_a_pydantic_dataclass_checks_only_its_types(self) -> None:
+        @pydantic.dataclasses.dataclass
+        class File:
+            body: Base64Bytes
+
+        types = EventTypes(Codec([File]), {"Old": (File, dict)}, Warnings())
+        self.assertEqual(types.decode("a", "Old", b'{"body":"YQ=="}'), File(b"YQ=="))
+        with self.assertRaisesRegex(msgspec.ValidationError, "body"):
+            types.decode("a", "Old", b'{"body":1}')
 
     def test_a_decoding_error_names_the_field_but_not_its_content(self) -> None:
         text, entry = b'{"value":"private"}', b'{"value":{"private":"private"}}'

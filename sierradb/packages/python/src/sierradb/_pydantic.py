@@ -109,25 +109,6 @@ def fill_defaults(data: Any) -> None:
             values[name] = value
 
 
-def validate_dataclasses(data: Any) -> None:
-    """Validates data that has not passed through the constructors of its classes."""
-    for part in _parts(data):
-        cls: Any = type(part)
-        if not is_dataclass(cls):
-            continue
-        values: dict[str, Any] = {}
-        for name, field in cls.__pydantic_fields__.items():
-            if hasattr(part, name) and field.init is not False:
-                alias = getattr(field.validation_alias, "choices", [field.validation_alias])[0]
-                values[alias if isinstance(alias, str) else name] = getattr(part, name)
-        try:
-            cls.__pydantic_validator__.validate_python(values, strict=False)
-            continue
-        except Exception as error:
-            problem = describe(cls, error)
-        raise msgspec.ValidationError(problem)
-
-
 def _parts(value: Any) -> Iterator[Any]:
     """Yields a value and everything in it, except for the content of models."""
     yield value

@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from . import _json as json
-from . import _pydantic as pydantic
 from ._codec import Codec
 from ._errors import Invalid
 from ._log import Warnings
@@ -36,12 +35,6 @@ class EventTypes:
         self._families: dict[str, list[str]] = {}
         for old, (name, _) in self._upgrades.items():
             self._families.setdefault(name, [name]).append(old)
-        self._validated = {
-            name
-            for cls, names in self._names.items()
-            for name in self._families.keys() & names
-            if any(map(pydantic.is_dataclass, pydantic.classes_in(cls)))
-        }
         # Most events need none of the steps of `decode`.
         unchanged = () if self._is_custom else self._decoders.keys() - direct.keys()
         self._plain = {name: self._decoders[name] for name in unchanged}
@@ -112,10 +105,7 @@ class EventTypes:
                 raise Invalid(f"the upgrade of {old} returned None instead of the new data")
         if self._is_custom and (name not in self._decoders or name in self.names_of(data)):
             return data  # JSON may be unable to store it
-        data = self._decoders[name](json.encode(data))
-        if name in self._validated:
-            pydantic.validate_dataclasses(data)
-        return data
+        return self._decoders[name](json.encode(data))
 
 
 def _apply(old: str, step: Callable[[Any], object], data: Any) -> object:
