@@ -87,6 +87,14 @@ class PydanticTest(TestCase):
         with self.assertRaisesRegex(msgspec.ValidationError, "body"):
             types.decode("a", "Old", b'{"body":1}')
 
+    def test_any_error_of_post_init_is_reported_only_by_its_type(self) -> None:
+        namespace = {"__post_init__": lambda it: {"known": 1}[it.value]}
+        cls = make_dataclass("E", [("value", str)], namespace=namespace)
+        payload = b'{"value":"private"}'
+        with self.assertRaisesRegex(msgspec.ValidationError, "KeyError") as caught:
+            decode(cls, payload)
+        self.assertNotIn("private", "".join(traceback.format_exception(caught.exception)))
+
     def test_a_decoding_error_names_the_field_but_not_its_content(self) -> None:
         text, entry = b'{"value":"private"}', b'{"value":{"private":"private"}}'
         for cls, payload in (

@@ -86,11 +86,16 @@ def _decoder(cls: Any) -> Callable[[bytes], Any]:
             if is_own or (not error.__cause__ and _HARMLESS.match(str(error))):
                 raise
             place = _PLACE.search(str(error))
+            problem = f"Invalid value{place[0] if place else ''}"
+        except msgspec.DecodeError:
+            raise
+        except Exception as error:  # msgspec passes on most errors of __post_init__
+            problem = f"decoding raised {type(error).__name__}"
         else:
             if has_fields:
                 pydantic.fill_defaults(data)
             return data
-        raise msgspec.ValidationError(f"Invalid value{place[0] if place else ''}")
+        raise msgspec.ValidationError(problem)
 
     return decode_payload
 
