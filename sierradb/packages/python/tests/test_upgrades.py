@@ -59,6 +59,12 @@ class UpgradesTest(StoreTestCase):
         store = self.connect(codec=Codec({"New": list[Decimal]}), upgrades=upgrades)
         self.assertEqual(list(map(str, next(store.read("a")).data)), [*numbers, "24.6"])
 
+    def test_an_upgrade_gets_plain_floats(self) -> None:
+        self.store.call("EAPPEND", "a", "Old", "PAYLOAD", "[19.90,0.00005,1e16]")
+        upgrades = {"Old": ("New", lambda old: [type(it) is float for it in old])}
+        store = self.connect(codec=Codec({"New": list[bool]}), upgrades=upgrades)
+        self.assertEqual(next(store.read("a")).data, [True] * 3)
+
     def test_invalid_upgrades_are_refused_by_connect(self) -> None:
         for upgrades in ({"A": "B", "B": "A"}, {"Paid": Paid}, {"A": "B"}, {"A": (Paid, 1)}, [1]):
             with self.subTest(upgrades), self.assertRaises(Invalid):

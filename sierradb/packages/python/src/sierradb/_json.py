@@ -20,26 +20,36 @@ class _ModelError(msgspec.ValidationError):
     """Its message does not quote the payload."""
 
 
-class _Number(float):
-    """A float that is written with the digits that it was read from."""
+class Digits:
+    """Reads numbers as plain floats, and writes those same objects with their original digits."""
 
-    text: str
+    def __init__(self) -> None:
+        # An entry holds its float, so that no other object can get the id.
+        self._texts: dict[int, tuple[float, str]] = {}
 
-    def __repr__(self) -> str:
-        return self.text
+    def decode(self, payload: bytes) -> Any:
+        return msgspec.json.Decoder(float_hook=self._remember).decode(payload)
 
+    def encode(self, data: Any) -> bytes:
+        if self._texts:
+            plain = msgspec.to_builtins(data, enc_hook=lambda it: self.decode(encode(it)))
+            data = self._restore(plain)
+        return encode(data)
 
-def _number(text: str) -> float:
-    if repr(plain := float(text)) == text:
-        return plain
-    number = _Number(text)
-    number.text = text
-    return number
+    def _remember(self, text: str) -> float:
+        if repr(number := float(text)) != text:
+            self._texts[id(number)] = number, text
+        return number
+
+    def _restore(self, value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: self._restore(it) for key, it in value.items()}
+        if isinstance(value, list | tuple):
+            return [self._restore(it) for it in value]
+        return msgspec.Raw(self._texts[id(value)][1]) if id(value) in self._texts else value
 
 
 def _encode_other(value: Any) -> msgspec.Raw:
-    if isinstance(value, _Number):
-        return msgspec.Raw(value.text)
     if not pydantic.is_model(type(value)):
         raise TypeError(f"JSON cannot store an object of the class {type(value).__name__}")
     return msgspec.Raw(pydantic.dump(value))
@@ -60,7 +70,6 @@ def _convert(cls: Any, value: Any) -> Any:
 
 encode: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=_encode_other).encode
 decode: Callable[[bytes | str], Any] = msgspec.json.decode
-decode_exactly: Callable[[bytes], Any] = msgspec.json.Decoder(float_hook=_number).decode
 
 
 def decoder(cls: Any) -> Callable[[bytes], Any]:

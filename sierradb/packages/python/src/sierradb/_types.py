@@ -96,16 +96,17 @@ class EventTypes:
             return self.codec.decode(name, payload)
         if data is None and self._is_custom:
             raise Invalid(f"the codec returns None for {old}: let it return the data to upgrade")
+        digits = json.Digits()
         for step in steps:
             if not self._is_custom:
-                text = (payload or b"{}") if data is None else json.encode(data)
-                data = json.decode_exactly(text)
+                text = (payload or b"{}") if data is None else digits.encode(data)
+                data = digits.decode(text)
             data = _apply(old, step, data)
             if data is None:
                 raise Invalid(f"the upgrade of {old} returned None instead of the new data")
         if self._is_custom and (name not in self._decoders or name in self.names_of(data)):
             return data  # JSON may be unable to store it
-        return self._decoders[name](json.encode(data))
+        return self._decoders[name](digits.encode(data))
 
 
 def _apply(old: str, step: Callable[[Any], object], data: Any) -> object:
