@@ -9,6 +9,7 @@ from sierradb import Model, Unavailable, connect
 from sierradb._client import Client
 from sierradb.testing import Server
 
+EMPTY_PAGE = {b"events": [], b"has_more": False}
 DONE, PENDING = {b"pending": 0}, {b"pending": 1}
 
 
@@ -19,18 +20,19 @@ class One:
 
 class EraseTest(StoreTestCase):
     def test_erase_repeats_while_a_node_is_pending(self) -> None:
-        replies = [DONE, PENDING, DONE, DONE]
+        replies = [DONE, EMPTY_PAGE, PENDING, DONE, EMPTY_PAGE, DONE]
         with patch.object(Client, "request", side_effect=replies) as request:
             self.store.keyed("k").erase("a")
-        self.assertEqual(request.call_count, 4)
+        self.assertEqual(request.call_count, 6)
 
     def test_corrupt_events_fail_the_call(self) -> None:
-        with patch.object(Client, "request", return_value=PENDING | {b"unreadable": 1}):
+        reply = EMPTY_PAGE | PENDING | {b"unreadable": 1}
+        with patch.object(Client, "request", return_value=reply):
             self.assertRaisesRegex(Unavailable, "corrupt", self.store.erase, "a")
 
     def test_partitions_that_stay_unchecked_cause_a_warning(self) -> None:
         self.store._client.timeout = 0.1
-        reply = DONE | {b"unchecked_partitions": 1}
+        reply = EMPTY_PAGE | DONE | {b"unchecked_partitions": 1}
         with patch.object(Client, "request", return_value=reply), self.assertLogs("sierradb"):
             self.store.erase("a")
 
@@ -45,6 +47,13 @@ class EraseTest(StoreTestCase):
             store.call("EAPPEND", "snapshot-b", "Snapshot", "KEY", "other")
             with self.assertLogs("sierradb", "WARNING"):
                 store.erase("b")
+
+    def test_other_events_among_the_snapshots_cause_a_warning(self) -> None:
+        self.store.call("EAPPEND", "a", "Joined")
+        self.store.call("EAPPEND", "snapshot-a", "Taken")
+        with self.assertLogs("sierradb", "WARNING") as logs:
+            self.store.erase("a")
+        self.assertEqual(["not snapshots" in it for it in logs.output], [True])
 
     def test_both_keys_of_the_snapshots_can_have_the_same_partition(self) -> None:
         settings = {"partition.count": 1, "bucket.count": 1}

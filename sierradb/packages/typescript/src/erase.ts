@@ -3,11 +3,14 @@
 import { checkName, checkOptions } from "./checks.js";
 import { keyWords, type Scope } from "./client.js";
 import { Denied, NotFound, Unavailable } from "./errors.js";
-import { SNAPSHOT_PREFIX } from "./events.js";
-import { ERASE_MS, POLL_MS, STREAM_BYTES_MAX } from "./limits.js";
+import { SNAPSHOT_PREFIX, SNAPSHOT_TYPE, type Page } from "./events.js";
+import { ERASE_MS, PAGE_EVENTS, POLL_MS, STREAM_BYTES_MAX } from "./limits.js";
+import type { Text } from "./link.js";
 import { isKeyMismatch, otherScope } from "./snapshots.js";
 
-type Reply = Partial<Record<"pending" | "skipped" | "unreadable" | "other_streams" | "unchecked_partitions", number>>;
+const FIELDS = ["stream_version", "event_name", "event_id"];
+
+type Reply = Partial<Record<"pending" | "skipped" | "unreadable" | "other_streams" | "unchecked_partitions" | "shared", number>>;
 
 export async function erase(scope: Scope, stream: string, options: { reason?: string }): Promise<void> {
   checkOptions(options, ["reason"]);
@@ -15,7 +18,8 @@ export async function erase(scope: Scope, stream: string, options: { reason?: st
   const { client } = scope;
   for (let deadline; ; await client.pause(POLL_MS)) {
     // The events go first, so that later loads cannot save another snapshot of them.
-    const replies = [await send(scope, stream, options.reason), ...(await eraseSnapshots(scope, stream, options.reason))];
+    const replies = [await send(scope, stream, ["STREAM", stream], options.reason)];
+    replies.push(...(await eraseSnapshots(scope, stream, options.reason)));
     if (replies.some((reply) => reply.unreadable)) {
       const problem = `failed to erase corrupt events of stream '${stream}'`;
       throw new Unavailable(`${problem}: repair the data, and repeat the call`, { code: "READERR" });
@@ -26,6 +30,10 @@ export async function erase(scope: Scope, stream: string, options: { reason?: st
     if (!replies.some((reply) => reply.pending || (reply.unchecked_partitions && !isLate))) {
       for (const reply of replies.filter((it) => it.skipped || it.other_streams || it.unchecked_partitions)) {
         client.logger.warn(`data of stream '${stream}' may remain; see the reply of EERASE`, reply);
+      }
+      if (replies.some((reply) => reply.shared)) {
+        const problem = `stream '${SNAPSHOT_PREFIX}${stream}' has events that are not snapshots, so those and any trimmed snapshots are not erased`;
+        client.logger.warn(problem, `if they hold data of stream '${stream}', erase that stream too`);
       }
       return;
     }
@@ -42,11 +50,19 @@ async function eraseSnapshots(scope: Scope, stream: string, reason?: string): Pr
   const other = otherScope(scope, stream);
   const replies = [];
   let count = 0; // This counts the streams with that name, under all keys.
+  let [whole, shared] = [0, 0]; // These count those that are erased as a whole, and by id.
   for (const each of other ? [scope, other] : [scope]) {
     try {
-      const { other_streams = 0, ...reply } = await send(each, snapshots, reason);
-      replies.push(reply);
-      count = Math.max(count, 1 + other_streams);
+      const ids = await idsIfShared(each, snapshots);
+      if (!ids) {
+        const { other_streams = 0, ...reply } = await send(each, snapshots, ["STREAM", snapshots], reason);
+        replies.push(reply);
+        count = Math.max(count, 1 + other_streams);
+        whole++;
+        continue;
+      }
+      shared++;
+      while (ids.length) replies.push(await send(each, snapshots, ids.splice(0, PAGE_EVENTS), reason));
     } catch (error) {
       if (error instanceof Denied) {
         const remedy = `let the user append to '${snapshots}', and repeat the call`;
@@ -57,10 +73,36 @@ async function eraseSnapshots(scope: Scope, stream: string, reason?: string): Pr
       else throw error;
     }
   }
-  return [...replies, { other_streams: Math.max(0, count - replies.length) }];
+  return [...replies, { other_streams: Math.max(0, count - whole - shared), shared }];
 }
 
-function send({ client, key }: Scope, stream: string, reason?: string): Promise<Reply> {
-  const words = ["EERASE", "STREAM", stream, ...keyWords(key), ...(reason === undefined ? [] : ["REASON", reason])];
+/**
+ * Returns the ids of the snapshots if the application has events in their stream too. Otherwise the whole stream is
+ * erased, because only that reaches trimmed snapshots.
+ */
+async function idsIfShared({ client, key }: Scope, stream: string): Promise<string[] | undefined> {
+  const options = [...keyWords(key), "COUNT", PAGE_EVENTS, "FIELDS", FIELDS.length, ...FIELDS];
+  const ids = [];
+  let isShared = false;
+  for (let start = 0; ; ) {
+    let page: Page<[version: number, type: Text, id: Text]>;
+    try {
+      page = await client.request(["ESCAN", stream, start, "+", ...options], { target: key ?? stream });
+    } catch (error) {
+      // A user who may only erase must still get rid of the snapshots.
+      if (error instanceof Denied && !isShared) return undefined;
+      throw error;
+    }
+    for (const [version, type, id] of page.events) {
+      start = version + 1;
+      if (`${type}` === SNAPSHOT_TYPE) ids.push(`${id}`);
+      else isShared = true;
+    }
+    if (!page.has_more) return isShared ? ids : undefined;
+  }
+}
+
+function send({ client, key }: Scope, stream: string, events: string[], reason?: string): Promise<Reply> {
+  const words = ["EERASE", ...events, ...keyWords(key), ...(reason === undefined ? [] : ["REASON", reason])];
   return client.request(words, { target: key ?? stream, block: ERASE_MS, use: "wait" });
 }

@@ -2,16 +2,19 @@
 
 import re
 import time
+from collections.abc import Sequence
 
 from . import _limits as limits
 from ._client import Client
 from ._errors import Denied, Invalid, NotFound, Unavailable
-from ._events import SNAPSHOT_PREFIX, check_stream, key_words
+from ._events import SNAPSHOT_PREFIX, SNAPSHOT_TYPE, check_stream, key_words
 from ._log import log
 from ._snapshots import is_key_mismatch, snapshot_keys
+from ._values import Word
 
 # These entries of the last reply mean that data may remain.
 _REMAINDERS = (b"skipped", b"other_streams", b"unchecked_partitions")
+_FIELDS = ("stream_version", "event_name", "event_id")
 
 
 async def erase(client: Client, key: str | None, stream: str, reason: str | None) -> None:
@@ -19,7 +22,7 @@ async def erase(client: Client, key: str | None, stream: str, reason: str | None
     deadline = None
     while True:
         # The events go first, so that later loads cannot save another snapshot of them.
-        replies = [await _send(client, key, stream, reason)]
+        replies = [await _send(client, key, stream, ("STREAM", stream), reason)]
         replies += await _erase_snapshots(client, key, stream, reason)
         if any(b"unreadable" in reply for reply in replies):
             raise Unavailable(
@@ -43,6 +46,13 @@ async def erase(client: Client, key: str | None, stream: str, reason: str | None
     for reply in replies:
         if any(map(reply.get, _REMAINDERS)):
             log.warning("data of stream %r may remain; see the reply of EERASE: %s", stream, reply)
+    if any(reply.get(b"shared") for reply in replies):
+        log.warning(
+            "stream %r has events that are not snapshots, so those and any trimmed snapshots are "
+            "not erased: if they hold data of stream %r, erase that stream too",
+            SNAPSHOT_PREFIX + stream,
+            stream,
+        )
 
 
 async def _erase_snapshots(
@@ -53,10 +63,19 @@ async def _erase_snapshots(
         return []
     replies = []
     count = 0  # of the streams with this name, under all keys
+    whole = shared = 0  # how many of them are erased as a whole, and how many by id
     for each in snapshot_keys(client, key, stream):
         try:
-            replies.append(await _send(client, each, snapshots, reason))
-            count = max(count, 1 + replies[-1].pop(b"other_streams", 0))
+            ids = await _ids_if_shared(client, each, snapshots)
+            if ids is None:
+                replies.append(await _send(client, each, snapshots, ("STREAM", snapshots), reason))
+                count = max(count, 1 + replies[-1].pop(b"other_streams", 0))
+                whole += 1
+                continue
+            shared += 1
+            for start in range(0, len(ids), limits.PAGE_EVENTS):
+                page = ids[start : start + limits.PAGE_EVENTS]
+                replies.append(await _send(client, each, snapshots, page, reason))
         except NotFound as error:
             if others := re.search(r"but under (\d+) other", str(error)):
                 count = max(count, int(others[1]))
@@ -70,12 +89,37 @@ async def _erase_snapshots(
                 f"let the user append to {snapshots!r}, and repeat the call",
                 code=error.code,
             ) from None
-    return [*replies, {b"pending": 0, b"other_streams": max(0, count - len(replies))}]
+    others_left = max(0, count - whole - shared)
+    return [*replies, {b"pending": 0, b"other_streams": others_left, b"shared": shared}]
+
+
+async def _ids_if_shared(client: Client, key: str | None, stream: str) -> list[bytes] | None:
+    """Returns the ids of the snapshots if the application has events in their stream too.
+
+    Otherwise the whole stream is erased, because only that reaches trimmed snapshots.
+    """
+    options = (*key_words(key), "COUNT", limits.PAGE_EVENTS, "FIELDS", len(_FIELDS), *_FIELDS)
+    ids, is_shared, start = [], False, 0
+    while True:
+        try:
+            page = await client.request(("ESCAN", stream, start, "+", *options), key or stream)
+        except Denied:
+            if is_shared:
+                raise
+            return None  # a user who may only erase must still get rid of the snapshots
+        for version, name, event_id in page[b"events"]:
+            start = version + 1
+            if name == SNAPSHOT_TYPE.encode():
+                ids.append(event_id)
+            else:
+                is_shared = True
+        if not page[b"has_more"]:
+            return ids if is_shared else None
 
 
 async def _send(
-    client: Client, key: str | None, stream: str, reason: str | None
+    client: Client, key: str | None, stream: str, events: Sequence[Word], reason: str | None
 ) -> dict[bytes, int]:
     options = (*key_words(key), *(() if reason is None else ("REASON", reason)))
-    words = ("EERASE", "STREAM", stream, *options)
+    words = ("EERASE", *events, *options)
     return dict(await client.request(words, key or stream, block=limits.ERASE_SECONDS))
