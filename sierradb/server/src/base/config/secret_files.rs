@@ -45,6 +45,10 @@ pub fn read_secret_files(mut loaded: LoadedSettings) -> Result<LoadedSettings, C
 }
 
 /// Returns the current secret in a file that was read before. A pipe cannot be read twice.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "secrets are read from the real disk, like all settings"
+)]
 pub(crate) fn reread_secret(path: &str) -> Option<String> {
     std::path::Path::new(path).is_file().then(|| read_secret("the secret", path).ok())?
 }
