@@ -49,7 +49,8 @@ const FIXED_REPLICAS: [(u64, &str); 5] = [
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 9] = [
+const FIXED_SERVERS: [(u64, &str); 10] = [
+    (0xc0a4_c264, "a founder deleted the replicas of its own interrupted founding"),
     (0x567, "a read of a compacted segment fetched each page of the block table separately"),
     (0x451, "recover left a bucket read-only after a shorter copy had replaced its corrupt log"),
     (0x217, "a dry run of a retention rule took two round trips for each page"),

@@ -99,15 +99,20 @@ impl Node {
         Ok(())
     }
 
-    /// Deletes the replicas in `dir`, which belongs to no cluster, so that a founder can create them with other voters.
+    /// Deletes the replicas of a single server without events, so that a founder can create them with other voters.
+    /// Those of an interrupted founding stay.
     ///
     /// # Errors
-    /// Fails with [`JoinError::NotEmpty`] if it holds log entries. Repeating the call continues the work.
+    /// Fails with a [`StartError`], after releasing the directory lock. Repeating the call continues the work.
     pub async fn remove_empty_replicas(io: &Io, dir: &Path) -> Result<(), StartError> {
         let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
-        let database = open_empty(io, dir, options).await?;
+        let members = Members { own: 0, voters: BTreeMap::new() };
+        let (database, mut logs) =
+            Database::open_all_replicas(io.clone(), dir, options, members).await?;
+        logs.retain(|log| log.is_empty() && log.members_at_start().voters == [1]);
+        let buckets: Vec<u16> = logs.into_iter().map(|log| log.bucket_id()).collect();
         let removed = async {
-            for bucket_id in 0..database.bucket_count() {
+            for bucket_id in buckets {
                 database.remove_replica(bucket_id).await?;
             }
             Ok(())
