@@ -100,6 +100,8 @@ struct Observations {
     /// Whether old log data was corrupted. Such corruption is repaired only when it is read, which may be late in the
     /// simulation.
     has_old_bit_rot: bool,
+    /// Whether bit rot hit a frame without events. No read touches such a frame, so only a scrub finds it.
+    needs_scrub: bool,
     /// The effects of all acts [`Act::Corrupt`].
     corrupted: Vec<CorruptBytes>,
     /// Files that lost a page while their node was running, with the machine and its boot number.
@@ -237,6 +239,7 @@ impl ClusterHooks for RefCell<Observations> {
         }
         // Remove the checkpoint, or startup would trust it and not rescan the segment.
         machine.remove_file(path.replace(".seg", ".ckp"));
+        self.borrow_mut().needs_scrub |= frame.events.is_empty();
         self.borrow_mut().record_corruption(number, machine);
     }
 }
@@ -441,7 +444,8 @@ async fn supervise_node(
         if sizes.is_scrubbed && sizes.victim.is_none() && observed.borrow().members.is_none() {
             data_loss::corrupt_oldest_entry(env, &mut observed.borrow_mut());
         }
-        if !is_scrubbed && env.calm.is_cancelled() && observed.borrow().has_corrupt_bytes() {
+        let needs_scrub = || observed.borrow().needs_scrub || observed.borrow().has_corrupt_bytes();
+        if !is_scrubbed && env.calm.is_cancelled() && needs_scrub() {
             node.database().set_scrub_pace(SCRUB_INTERVAL, u64::MAX); // caches can hide it from reads
             is_scrubbed = true;
         }

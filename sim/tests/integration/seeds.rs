@@ -39,7 +39,8 @@ const FIXED: [(u64, &str); 10] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 5] = [
+const FIXED_REPLICAS: [(u64, &str); 6] = [
+    (0x2b99_f873, "a check expected reads to find corruption in a leader's empty entry"),
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),
     (0xe78a_b7ec, "with a short read-ahead, two unreadable pages were taken for a failed disk"),
