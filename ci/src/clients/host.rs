@@ -4,7 +4,8 @@ use crate::bench::StopKind;
 use crate::bench::server::{Server, StartingServer, node_flags};
 use crate::error::Failure;
 use crate::shell;
-use std::net::{Ipv4Addr, TcpListener};
+use socket2::{Domain, Socket, Type};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -12,8 +13,9 @@ use std::time::Duration;
 /// How long `Fault::Pause` suspends the server. This exceeds the default timeout of every client that has a timeout.
 const PAUSE: Duration = Duration::from_secs(6);
 /// Candidate ports, below the ephemeral range. Otherwise a client that reconnects while the server is down could get
-/// the server's port as its source port and connect to itself.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
+/// the server's port as its source port and connect to itself. The server's integration tests, which may run at the
+/// same time, take theirs below this range.
+const PORTS: std::ops::Range<u16> = 24_000..32_000;
 
 /// A server fault that clients must tolerate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,12 +156,36 @@ pub(super) fn send_command(
 pub(super) fn free_port() -> Result<u16, Failure> {
     // No port is tried twice, because it may belong to a server that is down or has yet to start.
     static TRIED: AtomicUsize = AtomicUsize::new(0);
-    let first = std::process::id() as usize % 120 * 100;
+    let first = std::process::id() as usize % 80 * 100;
     let next = |_| PORTS.clone().nth((first + TRIED.fetch_add(1, Ordering::Relaxed)) % PORTS.len());
-    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    let found = PORTS.filter_map(next).find(is_free);
+    let found = PORTS.filter_map(next).find(|port| bind_without_listening(*port).is_ok());
     found.ok_or_else(|| Failure::Start {
         command: "bind".to_owned(),
         source: std::io::ErrorKind::AddrInUse.into(),
     })
+}
+
+/// Tests whether a server could listen on `port`.
+///
+/// A process that another thread starts holds a copy of every socket until its `exec`. A copy of a listener would keep
+/// the port in use after this test.
+fn bind_without_listening(port: u16) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())?;
+    Ok(socket)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn test_of_a_port_finds_a_listener_and_does_not_block_one() {
+        let port = free_port().unwrap();
+        let _inherited = bind_without_listening(port).unwrap();
+        let _server = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert!(bind_without_listening(port).is_err());
+    }
 }

@@ -219,6 +219,9 @@ impl Listener {
                 let traffic = Arc::clone(&traffic);
                 thread::spawn(move || serve(&client, node, &traffic));
             }
+            // A process that is just starting holds a copy of the listener, so closing ours would not free the port.
+            // Only Linux can shut a listener down.
+            socket2::SockRef::from(&listener).shutdown(Shutdown::Both).ok();
         });
         Ok(Self { address, is_closed, thread: Some(thread) })
     }
