@@ -159,6 +159,14 @@ fn a_failure_of_the_replica_lane_is_shrunk_explained_and_drawn() {
 }
 
 #[test]
+fn readme_shows_the_timeline_that_its_command_prints() {
+    let repro = Repro::parse(include_bytes!("../../corpus/023-damage-invented.json")).unwrap();
+    let timeline = sim::timeline::render_text(&repro, &repro.replay(true).events).join("\n");
+    let shown = include_str!("../../../README.md").split("\n…\n").nth(1).unwrap();
+    assert!(timeline.contains(shown), "copy the new lines to the README:\n{timeline}");
+}
+
+#[test]
 fn every_repro_file_in_the_regression_corpus_replays_with_its_expected_result() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     let files = files::list_repros(&dir).expect("the corpus can be listed");
