@@ -1,7 +1,7 @@
 //! Computes the state of a stream page by page, from its start or from a snapshot.
 
-use sierradb_protocol::ExpectedVersion;
 use sierradb_protocol::reply::RowBatch;
+use sierradb_protocol::{EventField, ExpectedVersion};
 
 use super::Store;
 use super::codec::{decode_error, without_content};
@@ -89,7 +89,9 @@ impl<S, E> Model<S, E> {
     ) -> Result<(S, Option<u64>), Error> {
         // Only a trim justifies the search under the other key, which most loads would not need.
         let other = match self.load_in(store, stream).await {
-            Err(error @ Error::Removed { is_trimmed: true, .. }) if self.format.is_some() => {
+            Err(error @ Error::Removed { is_trimmed, .. })
+                if self.format.is_some() && (is_trimmed || self.erased.is_some()) =>
+            {
                 other_scope(&store.scope, stream).ok_or(error)?
             }
             result => return result,
@@ -248,14 +250,29 @@ impl<'a> Replay<'a> {
     }
 
     async fn scan(&self, first: u64, trimmed_max: u64) -> Result<RowBatch, Error> {
-        let fields: Vec<_> = FIELDS.as_slice().iter().map(|it| it.name()).collect();
+        let is_checked = self.scope.checks_keys();
+        let fields = if is_checked { FIELDS.with(EventField::PartitionKey) } else { FIELDS };
+        let names: Vec<_> = fields.as_slice().iter().map(|it| it.name()).collect();
         let mut words = words!["ESCAN", self.stream, first, "+", self.scope.key_arguments()];
-        words.arg(("COUNT", PAGE_EVENTS, "FIELDS", fields.len(), fields));
-        let page = RowBatch::read(&self.scope.request(words, self.stream).await?, FIELDS)?;
+        words.arg(("COUNT", PAGE_EVENTS, "FIELDS", names.len(), names));
+        let page = RowBatch::read(&self.scope.request(words, self.stream).await?, fields)?;
+        let mut found = page.rows.first().and_then(|it| it.partition_key);
+        if is_checked && found.is_none() && page.trimmed > 0 {
+            found = match self.scope.stream_key(self.stream).await {
+                Err(Error::Denied { .. }) => None, // loads have never needed `+esinfo`
+                found => found?,
+            };
+        }
+        if found.is_some_and(|it| self.scope.is_other_key(it)) {
+            return Ok(RowBatch { has_more: false, trimmed: 0, rows: Vec::new() });
+        }
         if page.trimmed > trimmed_max {
             // An erasure of the stream also removes the snapshot that covered the trimmed events.
-            return Err(match events_with_ids(page)?.into_iter().next() {
-                Some((_, event)) if event.is_erased => self.erased_error(event.stream_version, ""),
+            let events = events_with_ids(page)?;
+            return Err(match events.first() {
+                Some((_, first)) if events.iter().all(|(_, it)| it.is_erased) => {
+                    self.erased_error(first.stream_version, "")
+                }
                 _ => self.trimmed_error(),
             });
         }

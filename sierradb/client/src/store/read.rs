@@ -199,7 +199,7 @@ struct ReadCursor {
     is_backward: bool,
     follows: bool,
     is_at_end: bool,
-    /// `EREAD` needs the UUID of a key, which the server reveals once the stream exists.
+    /// The stream's key for `EREAD`, once the stream exists.
     partition_key: Option<Uuid>,
 }
 
@@ -226,6 +226,10 @@ impl ReadCursor {
             )));
         }
         let page = TaggedBatch::read(&reply)?;
+        if page.events.first().is_some_and(|it| scope.is_other_key(it.partition_key)) {
+            self.is_at_end = true;
+            return Ok(Vec::new());
+        }
         self.is_at_end = !page.has_more;
         if let Some(last) = page.events.last() {
             match last.stream_version.checked_add_signed(if self.is_backward { -1 } else { 1 }) {
@@ -240,10 +244,10 @@ impl ReadCursor {
     async fn wait_for_stream(&mut self, scope: &KeyedSession, stream: &str) -> Result<bool, Error> {
         let mut can_block = !EREAD_KEYWORDS.iter().any(|it| it.eq_ignore_ascii_case(stream));
         if scope.key.is_some() && self.partition_key.is_none() {
-            match scope.request(words!["ESINFO", stream, scope.key_arguments()], stream).await? {
-                Value::Null => can_block = false,
-                info => self.partition_key = Some(Fields::of(&info)?.get("partition_key")?.uuid()?),
-            }
+            // `EREAD` would not wait for a stream that has another key.
+            self.partition_key =
+                scope.stream_key(stream).await?.filter(|it| !scope.is_other_key(*it));
+            can_block &= self.partition_key.is_some();
         }
         if !can_block {
             system::sleep(POLL_INTERVAL).await;

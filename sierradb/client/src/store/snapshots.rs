@@ -98,7 +98,7 @@ impl<'a> Snapshots<'a> {
             tracing::warn!(
                 schema = self.name,
                 stream = self.stream,
-                "a state may include erased events, because its stream is trimmed and its snapshot is older than an erasure: erase the whole stream if it was affected"
+                "a state may include erased events, because its stream is trimmed and its snapshot may be older than an erasure: erase the whole stream if it was affected"
             );
         }
         self.schema.clone_from(&snapshot.schema);
@@ -238,11 +238,9 @@ async fn current_schema(
     stream: &str,
     name: &str,
 ) -> Result<Option<String>, Error> {
-    let info = scope.request(words!["ESINFO", stream, scope.key_arguments()], stream).await?;
-    if info == Value::Null {
+    let Some(key) = scope.stream_key(stream).await?.map(|it| it.to_string()) else {
         return Ok(None);
-    }
-    let key = Fields::of(&info)?.get("partition_key")?.uuid()?.to_string();
+    };
     let words = words!["ESINFO", format!("{NOTICE_PREFIX}{key}"), "PARTITION_KEY", key];
     let notices = scope.request(words, stream).await?;
     if notices == Value::Null {

@@ -11,7 +11,7 @@ import type { Event, NewEvent, OneOrMany } from "./types.js";
 export const SNAPSHOT_PREFIX = "snapshot-";
 export const SNAPSHOT_TYPE = "Snapshot";
 
-const NAMES = [
+export const NAMES = [
   "stream_id", "event_name", "stream_version", "partition_sequence", "partition_id",
   "event_id", "timestamp", "metadata", "payload", "tags",
 ] as const;

@@ -4,17 +4,18 @@
 // and including that event.
 
 import { check, checkName } from "./checks.js";
-import { keyWords, type Scope } from "./client.js";
+import type { Scope } from "./client.js";
 import { Denied, Invalid, Removed } from "./errors.js";
-import { decodeData, type Page } from "./events.js";
+import { decodeData } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
+import { scan } from "./scan.js";
 import { otherScope, Snapshots, type Snapshot } from "./snapshots.js";
 import type { AnyEvent, Loaded, Model } from "./types.js";
 
 // Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
-const FIELDS = ["FIELDS", "2", "event_name", "payload"];
-const FIELDS_WITH_ID = ["FIELDS", "3", "event_name", "payload", "event_id"];
+const FIELDS = ["event_name", "payload"];
+const FIELDS_WITH_ID = [...FIELDS, "event_id"];
 const OR_READ = "or use read to get the remaining events";
 
 export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
@@ -31,7 +32,8 @@ export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, 
     return await loadIn(scope, model, stream);
   } catch (error) {
     // Only a trim justifies the search under the other key, which most loads would not need.
-    const other = error instanceof Removed && error.isTrimmed && model.snapshot !== undefined && otherScope(scope, stream);
+    const hasTrim = error instanceof Removed && (error.isTrimmed || model.erased !== undefined);
+    const other = hasTrim && model.snapshot !== undefined && otherScope(scope, stream);
     if (!other) throw error;
     return loadIn(other, model, stream);
   }
@@ -53,7 +55,7 @@ async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, s
     if (!(isOutdated && error instanceof Removed && (end = await replay(scope, model, stream, newest)))) throw error;
     start = newest;
     snapshots.schema = newest.schema;
-    const problem = `stream '${stream}' is trimmed, so the model '${name}' uses a snapshot from before an erasure`;
+    const problem = `stream '${stream}' is trimmed, so the model '${name}' uses a snapshot that may be from before an erasure`;
     warnings.once("outdated", name!, problem, "its state can hold erased data. Erase the whole stream if that matters");
   }
   if (snapshots && end.version - (start?.version ?? -1) >= limits.SNAPSHOT_INTERVAL) await snapshots.save(end);
@@ -62,18 +64,18 @@ async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, s
 
 /** Applies the events after `start`. Returns undefined if it does not belong to the stream. */
 async function replay<S, E extends AnyEvent>(
-  { client, key }: Scope, model: Model<S, E>, stream: string, start?: Snapshot<S>, denied?: Denied,
+  scope: Scope, model: Model<S, E>, stream: string, start?: Snapshot<S>, denied?: Denied,
 ): Promise<Snapshot<S> | undefined> {
   let { state, version, eventId }: Snapshot<S> = start ?? { state: model.initial(), version: -1 };
   const fields = model.snapshot === undefined ? FIELDS : FIELDS_WITH_ID;
-  const options = { target: key ?? stream };
+  const { client } = scope;
   for (; ; start = undefined) {
     const first = start ? version : version + 1;
-    const words = ["ESCAN", stream, first, "+", ...keyWords(key), "COUNT", limits.PAGE_EVENTS, ...fields];
-    const { events, trimmed = 0, has_more } = await client.request<Page<[Text, Buffer | null, Text?]>>(words, options);
+    const options = [first, "+", "COUNT", limits.PAGE_EVENTS];
+    const { events, trimmed = 0, has_more } = await scan<[Text, Buffer | null, Text?]>(scope, stream, options, fields);
     if (trimmed > (start ? 1 : 0)) {
       // An erasure of the stream also removes the snapshot that covered the trimmed events.
-      if (events[0] && !events[0][1]) throw erasedError(stream, first + trimmed, "");
+      if (events.length && events.every(([, payload]) => !payload)) throw erasedError(stream, first + trimmed, "");
       throw trimmedError(stream, model.snapshot, denied);
     }
     if (start && !trimmed) {

@@ -4,12 +4,13 @@
 // A generator would end silently instead.
 
 import { check, checkName, checkOptions, isCount, isPosition } from "./checks.js";
-import { keyWords, type Client, type Scope } from "./client.js";
+import type { Client, Scope } from "./client.js";
 import { Unavailable } from "./errors.js";
-import { decodeMaps, decodeRow, FIELDS, type EventMap, type Page, type Row } from "./events.js";
+import { decodeMaps, decodeRow, NAMES, type EventMap, type Page, type Row } from "./events.js";
 import { FILTER, filterWords } from "./filter.js";
 import { BLOCK_MS, PAGE_EVENTS, POLL_MS } from "./limits.js";
 import type { Text } from "./link.js";
+import { scan, streamKey } from "./scan.js";
 import type { Event, Filter, OrderedEvent, ReadOptions, Word } from "./types.js";
 
 const OPTIONS = ["backward", "follow", "signal"] as const;
@@ -82,21 +83,21 @@ export class Reader<T> implements AsyncIterableIterator<T> {
 }
 
 /** @internal */
-export function read({ client, key }: Scope, stream: string, options: ReadOptions & { start?: number }): Reader<Event> {
+export function read(scope: Scope, stream: string, options: ReadOptions & { start?: number }): Reader<Event> {
   checkName("a stream's name", stream);
   checkOptions(options, ["start", ...OPTIONS]);
   const { start, backward, follow, signal } = options;
   check(start === undefined || isCount(start), "start must be a version");
+  const { client, key } = scope;
   const target = key ?? stream;
   let next = start ?? (backward ? "+" : 0);
   let partitionKey: Word[] | null = key ? null : [];
 
   async function waitForEvent(): Promise<unknown> {
-    // EREAD needs the UUID of a key, which the server reveals once the stream exists.
-    if (!partitionKey) {
-      const words = ["ESINFO", stream, ...keyWords(key)];
-      const info = await client.request<{ partition_key: Text } | null>(words, { target, signal });
-      partitionKey = info && ["PARTITION_KEY", info.partition_key];
+    // EREAD would not wait for a stream that has another key.
+    if (key && !partitionKey) {
+      const found = await streamKey(client, key, stream, signal);
+      if (found && (client.layout.isSingle || found === client.layout.keyUuid(key))) partitionKey = ["PARTITION_KEY", found];
     }
     if (!partitionKey || EREAD_KEYWORD.test(stream)) return client.pause(POLL_MS, signal);
     const words = ["EREAD", "STREAMS", stream, ...partitionKey, "FROM", next, "COUNT", 1, "BLOCK", BLOCK_MS];
@@ -106,8 +107,7 @@ export function read({ client, key }: Scope, stream: string, options: ReadOption
   return new Reader(client, options, async ({ isAtEnd }) => {
     if (isAtEnd) await waitForEvent();
     const span = backward ? ["-", next, "REV"] : [next, "+"];
-    const words = ["ESCAN", stream, ...span, ...keyWords(key), "COUNT", PAGE_EVENTS, ...FIELDS];
-    const page = await client.request<Page<Row>>(words, { target, signal });
+    const page = await scan<Row>(scope, stream, [...span, "COUNT", PAGE_EVENTS], NAMES, signal);
     check(
       !follow || page.ahead === undefined,
       `the next version of stream '${stream}' is ${page.ahead}, so following it from ${next} would skip events: ` +

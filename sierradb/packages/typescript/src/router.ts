@@ -30,25 +30,40 @@ export class Layout {
     this.#rule = `${reply.key_rule}`;
   }
 
+  get isSingle(): boolean {
+    return this.#rule === "single";
+  }
+
   bucket(target: Target): number | undefined {
-    if (this.#rule === "single") return this.#bucketOfKey("");
+    if (this.isSingle) return this.#bucketOfKey("");
     if (typeof target !== "string") return typeof target === "number" ? target % this.reply.num_buckets : undefined;
     return this.#bucketOfKey(this.keyText(target));
   }
 
   /** Returns the part of a name that decides its key. */
   keyText(name: string): string {
-    if (this.#rule === "single") return "";
+    if (this.isSingle) return "";
     return (this.#rule === "braces" && /^[^{]*\{([^}]+)\}/.exec(name)?.[1]) || name;
+  }
+
+  /** Returns the key of a name, which is a UUID of version 5. */
+  keyUuid(name: string): string {
+    const hex = hashKey(this.keyText(name));
+    const variant = (8 | (parseInt(hex.charAt(16), 16) & 3)).toString(16);
+    return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-5${hex.slice(13, 16)}-${variant}${hex.slice(17, 20)}-${hex.slice(20, 32)}`;
   }
 
   #bucketOfKey(text: string): number {
     if (text === this.#lastKey) return this.#lastBucket;
-    const uuid = hash("sha1", hashInput.subarray(0, KEY_NAMESPACE.length + hashInput.write(text, KEY_NAMESPACE.length)));
+    const uuid = hashKey(text);
     const partitionHash = (parseInt(uuid.slice(16, 22), 16) >> 6) & 0xffff; // It follows the variant bits.
     this.#lastKey = text;
     return (this.#lastBucket = (partitionHash % this.reply.num_partitions) % this.reply.num_buckets);
   }
+}
+
+function hashKey(text: string): string {
+  return hash("sha1", hashInput.subarray(0, KEY_NAMESPACE.length + hashInput.write(text, KEY_NAMESPACE.length)));
 }
 
 class Node {

@@ -81,7 +81,7 @@ test("an outdated snapshot is used with a warning if the stream is trimmed", asy
   await eraseEvent("trimmed", 50);
   await store.call("ETRIM", "trimmed", "BEFORE", 10);
   for (let load = 0; load < 2; load++) assert.equal((await store.load(living, "trimmed")).state, 100);
-  logger.expect(/snapshot from before an erasure/);
+  logger.expect(/may be from before an erasure/);
   await assert.rejects(store.load({ ...living, snapshot: "other" }, "trimmed"), Removed);
   await assert.rejects(store.load({ ...living, snapshot: "other" }, "trimmed"), { isTrimmed: true, message: /snapshot 'other'/ });
   await store.erase("trimmed");

@@ -7,13 +7,14 @@ and including that event.
 from . import _limits as limits
 from ._client import Client
 from ._errors import Denied, Invalid, Removed
-from ._events import check_stream, key_words, undecodable
+from ._events import check_stream, undecodable
+from ._scan import scan
 from ._snapshots import Snapshot, Snapshots, snapshot_keys
 from ._values import Loaded, Model, S
 
 # Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
-_FIELDS = (b"FIELDS", b"2", b"event_name", b"payload")
-_FIELDS_WITH_ID = (b"FIELDS", b"3", b"event_name", b"payload", b"event_id")
+_FIELDS = (b"event_name", b"payload")
+_FIELDS_WITH_ID = (*_FIELDS, b"event_id")
 
 
 async def load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
@@ -23,7 +24,8 @@ async def load(client: Client, key: str | None, model: Model[S], stream: str) ->
     except Removed as error:
         # Only a trim justifies the search under the other key, which most loads would not need.
         others = snapshot_keys(client, key, stream)[1:]
-        if not (others and error.is_trimmed and model.snapshot is not None):
+        has_trim = error.is_trimmed or model.erased is not None
+        if not (others and has_trim and model.snapshot is not None):
             raise
     return await _load(client, others[0], model, stream)
 
@@ -56,11 +58,10 @@ async def _replay(
     """Applies the events after `start`. Returns None if it does not belong to the stream."""
     state, version, event_id = start or (model.initial(), -1, b"")
     fields = _FIELDS if model.snapshot is None else _FIELDS_WITH_ID
-    options = (*key_words(key), b"COUNT", limits.PAGE_EVENTS, *fields)
     decode, evolve = client.types.decode, model.evolve
     while True:
         first = version if start else version + 1
-        page = await client.request((b"ESCAN", stream, first, b"+", *options), key or stream)
+        page = await scan(client, key, stream, (first, b"+", b"COUNT", limits.PAGE_EVENTS), fields)
         rows, trimmed = page[b"events"], page.get(b"trimmed", 0)
         if start:
             if trimmed:
@@ -72,7 +73,7 @@ async def _replay(
             start = None
         if trimmed:
             # An erasure of the stream also removes the snapshot that covered the trimmed events.
-            if rows and rows[0][1] is None:
+            if rows and all(row[1] is None for row in rows):
                 raise _erased(stream, version + trimmed + 1, "")
             raise _trimmed(stream, model.snapshot, denied)
         for row in rows:

@@ -12,9 +12,10 @@ from collections.abc import Sequence
 from . import _limits as limits
 from ._client import Client
 from ._errors import Invalid, Unavailable
-from ._events import FIELDS, POSITION, Row, check_stream, decode_maps, decode_row, key_words
+from ._events import POSITION, Row, check_stream, decode_maps, decode_row
 from ._filter import Filter, Match, alternatives, joined
 from ._log import log
+from ._scan import scan, stream_key
 from ._values import Event, Word, check_names
 
 _BLOCK = ("BLOCK", round(limits.BLOCK_SECONDS * 1000))
@@ -79,9 +80,8 @@ class StreamPager(Pager):
         if not self._has_more:
             await self._wait()
         span = ("-", self._next, "REV") if self._backward else (self._next, "+")
-        options = (*key_words(self._key), "COUNT", limits.PAGE_EVENTS, *FIELDS)
-        words = ("ESCAN", self._stream, *span, *options)
-        page = await self._client.request(words, self._key or self._stream)
+        options = (*span, "COUNT", limits.PAGE_EVENTS)
+        page = await scan(self._client, self._key, self._stream, options, Row._fields)
         if self._follow and b"ahead" in page:
             raise Invalid(
                 f"the next version of stream {self._stream!r} is {page[b'ahead']}, so following "
@@ -95,10 +95,11 @@ class StreamPager(Pager):
 
     async def _wait(self) -> None:
         client, key, stream = self._client, self._key, self._stream
-        # EREAD needs the UUID of a key, which the server reveals once the stream exists.
+        # EREAD would not wait for a stream that has another key.
         if key and not self._partition_key:
-            info = await client.request(("ESINFO", stream, "KEY", key), key)
-            self._partition_key = ("PARTITION_KEY", info[b"partition_key"]) if info else ()
+            found = await stream_key(client, key, stream)
+            if found and (client.layout.is_single or found == client.layout.key_uuid(key)):
+                self._partition_key = ("PARTITION_KEY", found)
         if (key and not self._partition_key) or stream.upper() in _EREAD_KEYWORDS:
             await client.pause(limits.POLL_SECONDS)
         else:

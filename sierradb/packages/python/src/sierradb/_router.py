@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
+from uuid import UUID
 
 from . import _limits as limits
 from ._options import Address
@@ -46,11 +47,19 @@ class Layout:
             return inner if inner and brace else name
         return "" if self.is_single else name
 
+    def key_uuid(self, name: str) -> bytes:
+        """Returns the key of a name, as the server sends it."""
+        return str(UUID(bytes=_hash(self.key_text(name))[:16], version=5)).encode()
+
     def _bucket_of_key(self, text: str) -> int:
-        name = _KEY_NAMESPACE + text.encode(errors="replace")
-        uuid = hashlib.sha1(name, usedforsecurity=False).digest()
+        uuid = _hash(text)
         partition_hash = (int.from_bytes(uuid[8:11]) >> 6) & 0xFFFF  # follows the variant bits
         return partition_hash % self._partition_count % self._bucket_count
+
+
+def _hash(key_text: str) -> bytes:
+    name = _KEY_NAMESPACE + key_text.encode(errors="replace")
+    return hashlib.sha1(name, usedforsecurity=False).digest()
 
 
 @dataclass
