@@ -79,12 +79,15 @@ impl GroupLeader<'_> {
             let appended_ns =
                 lanes.iter().filter_map(oldest_waiting).map(|it| it.appended_ns).min();
             let failing = lanes.iter().filter(|it| it.position.failures > 0);
-            let worst = failing.max_by_key(|it| it.position.failures);
+            // The event that failed may have been trimmed or erased since. The next one is not to blame.
+            let failing = failing.max_by_key(|it| it.position.failures).and_then(|lane| {
+                oldest_waiting(lane).filter(|it| !lane.position.has_failed_before(it.sequence))
+            });
             LanesRow {
                 positions: lanes.iter().map(|it| it.position.next).collect(),
                 waiting_since_ms: appended_ns
                     .map(|it| self.group.created_ms.max(it / 1_000_000 + delay_ms)),
-                failing: worst.and_then(oldest_waiting).cloned(),
+                failing: failing.cloned(),
             }
         };
         self.lead.with_group(self.service, self.group, |state, _| {

@@ -72,4 +72,9 @@ fn server_log_and_cli_name_an_event_that_keeps_failing() {
     run_at(unit.client, "group list")
         .reports("version 0 of stream 'order-7', which has failed 8 times")
         .reports(&format!("sierradb group skip g {partition} 0"));
+
+    // The next event has never failed, so nothing may advise skipping it.
+    client.call("EAPPEND order-7 E");
+    client.call("ETRIM order-7 BEFORE 1");
+    run_at(unit.client, "group list").reports("waits for an event that has failed 8 times");
 }
