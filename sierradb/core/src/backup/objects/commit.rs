@@ -142,8 +142,8 @@ impl ObjectMirror {
             || self.objects.keeps_versions(TEST_NAME).await? == Some(true))
     }
 
-    /// Fails if the first piece is missing, which is also the one that a lifecycle rule deletes first. Writing the catalog
-    /// does not show that a backup was deleted, because some stores accept `If-Match` for a missing object.
+    /// Fails if the first piece is missing, which is usually the oldest. Writing the catalog does not show that a backup
+    /// was deleted, because some stores accept `If-Match` for a missing object.
     pub(in crate::backup) async fn require_present(&self) -> Result<(), BackupError> {
         let first_key = || {
             let state = self.state();

@@ -230,4 +230,10 @@ fn a_continuous_backup_waits_for_a_connection_its_disk_and_a_new_password() {
     std::fs::rename(dir.join("unmounted"), dir.join("mount")).unwrap();
     tool.read_log_until("; following");
     assert!(has_text(&dir.join("mount"), "Margarethe"));
+
+    // The file changes before the server does.
+    dir.write("password", "third");
+    client.call("CLIENT KILL USER saver");
+    client.store("EAPPEND orders Placed PAYLOAD Wilhelmine");
+    until(|| has_text(&dir.join("mount"), "Wilhelmine"));
 }

@@ -157,16 +157,24 @@ impl<'a> RemoteSource<'a> {
     }
 
     async fn take_peer(&mut self) -> Result<RespClient, RespError> {
-        match self.peer.take() {
-            Some(peer) => Ok(peer),
-            None => {
-                // A continuous backup outlives changes of the password.
-                let mut server = self.server().clone();
-                let current = server.password_file.as_deref().and_then(reread_secret);
-                server.password = current.or(server.password);
-                RespClient::connect(self.io, &server).await
+        if let Some(peer) = self.peer.take() {
+            return Ok(peer);
+        }
+        // A continuous backup outlives changes of the password. A server keeps the old one until its restart.
+        let mut changed = self.server().clone();
+        changed.password = changed.password_file.as_deref().and_then(reread_secret);
+        if changed.password.is_some() && changed.password != self.server().password {
+            match RespClient::connect(self.io, &changed).await {
+                Ok(peer) => {
+                    self.servers.pop_front();
+                    self.servers.push_front(changed);
+                    return Ok(peer);
+                }
+                Err(RespError::PasswordWrong { .. }) => {}
+                Err(error) => return Err(error),
             }
         }
+        RespClient::connect(self.io, self.server()).await
     }
 
     fn server(&self) -> &ServerArgs {
