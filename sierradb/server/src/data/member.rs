@@ -106,7 +106,7 @@ pub(crate) async fn start(
             {
                 let dir = config.dir.display();
                 let text = format!(
-                    "{error}. An earlier start with other settings has created {dir}, which holds no events: delete its contents, and start again"
+                    "{error}. An earlier start with other settings has created {dir}, which holds no events: delete its contents except the files `users.*`, and start again"
                 );
                 return Err(StartError::Config { text });
             }

@@ -199,7 +199,7 @@ impl Survey {
             ))
         } else if restored.len() + usize::from(has_events) > 1 {
             Decision::Blocked(format!(
-                "events are in the data directory of {}{}, but only one can begin the cluster. Empty the others",
+                "events or a key rule of an earlier start are in the data directory of {}{}, but only one can begin the cluster. Empty the others",
                 list(&restored),
                 if has_events { " and of this node" } else { "" }
             ))
