@@ -255,7 +255,7 @@ impl<'a> Replay<'a> {
         let names: Vec<_> = fields.as_slice().iter().map(|it| it.name()).collect();
         let mut words = words!["ESCAN", self.stream, first, "+", self.scope.key_arguments()];
         words.arg(("COUNT", PAGE_EVENTS, "FIELDS", names.len(), names));
-        let page = RowBatch::read(&self.scope.request(words, self.stream).await?, fields)?;
+        let mut page = RowBatch::read(&self.scope.request(words, self.stream).await?, fields)?;
         let mut found = page.rows.first().and_then(|it| it.partition_key);
         if is_checked && found.is_none() && page.trimmed > 0 {
             found = match self.scope.stream_key(self.stream).await {
@@ -264,7 +264,7 @@ impl<'a> Replay<'a> {
             };
         }
         if found.is_some_and(|it| self.scope.is_other_key(it)) {
-            return Ok(RowBatch { has_more: false, trimmed: 0, rows: Vec::new() });
+            (page.has_more, page.trimmed, page.rows) = (false, 0, Vec::new());
         }
         if page.trimmed > trimmed_max {
             // An erasure of the stream also removes the snapshot that covered the trimmed events.

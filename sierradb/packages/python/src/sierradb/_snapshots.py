@@ -47,7 +47,7 @@ class Snapshots:
         self._schema = self._found_schema
         self._client.warnings.once(
             f"a snapshot of {self._model.snapshot!r} may be older than an erasure, but its stream "
-            "is trimmed and cannot be replayed: it can contain erased data until you erase the stream"
+            "is trimmed and cannot be replayed: it can hold erased data until you erase the stream"
         )
 
     async def newest(self) -> Snapshot | None:
