@@ -181,6 +181,11 @@ impl Node {
         reports.get(node).map(|it| it.disk.stuck.clone()).unwrap_or_default()
     }
 
+    /// Returns whether the free space of `node` is below its reserve, according to that node's latest report.
+    pub fn is_disk_full(&self, node: NodeId) -> bool {
+        self.parts.peers.reports().get(node).is_some_and(|it| it.disk.shortage.is_some())
+    }
+
     /// Returns the buckets whose log on `node` is corrupt and could not be repaired, according to its latest report.
     pub fn corrupt_buckets(&self, node: NodeId) -> Vec<u16> {
         let reports = self.parts.peers.reports();

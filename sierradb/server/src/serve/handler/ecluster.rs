@@ -317,6 +317,7 @@ impl<'a> ClusterSnapshot<'a> {
                     "reachable_address",
                     simple_string(address.as_ref().unwrap_or(&node.client_address)),
                 ),
+                ("disk_full", Value::Boolean(member.is_some_and(|it| it.is_disk_full(node.node)))),
             ])
         };
         Value::Array(self.nodes.iter().map(one).collect())

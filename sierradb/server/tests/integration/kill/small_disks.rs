@@ -179,6 +179,20 @@ fn replica_with_a_full_disk_is_reported_stuck_and_catches_up_after_events_expire
 }
 
 #[test]
+fn can_stop_counts_no_idle_replica_whose_disk_is_full() {
+    let Some([first, _second, third]) = cluster([None, None, Some(5 << 20)]) else { return };
+    until(|| first.tool(&[], "can-stop 0").code == 0);
+    third.disk.as_ref().unwrap().fill(0);
+    eventually("the refusal", || Some(first.tool(&[], "can-stop 0")).filter(|it| it.code != 0))
+        .exits(3)
+        .says("node 2 is nearly out of disk space");
+    first.tool(&[], "can-stop 2").exits(3).says("may not start again");
+    first.tool(&[], "status").says("the disk of node 2 is nearly full");
+    third.disk.as_ref().unwrap().free();
+    until(|| first.tool(&[], "can-stop 0").code == 0);
+}
+
+#[test]
 fn a_node_joins_on_a_disk_that_fits_only_the_compacted_history() {
     let first = Unit::new(&["--allow-join"], &SETTINGS).started();
     call(&first, "ERETAIN SET sensor- AGE 1");

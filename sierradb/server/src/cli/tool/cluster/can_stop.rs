@@ -7,7 +7,8 @@ use crate::base::messages;
 /// Checks that `node` can be stopped safely, and returns its name for messages. Call `ClusterView::fetch_voter_status` first.
 ///
 /// # Errors
-/// Fails if stopping the node could leave a bucket without a caught-up majority, or if that cannot be determined.
+/// Fails if stopping the node could leave a bucket without a caught-up majority that has disk space, if that cannot be
+/// determined, or if the node lacks the space to start again.
 pub(super) fn check_node(view: &ClusterView, node: u64) -> Result<String, ToolError> {
     let Some(member) = view.node(node) else {
         return Err(ToolError::NoSuchNode { node, flags: view.flags.clone() });
@@ -49,7 +50,9 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
             "bucket {bucket} is changing its replicas. Run `sierradb cluster wait{flags}` first"
         ));
     }
-    let is_missing = |it: &Voter| !view.is_up(it.node) || it.is_caught_up == Some(false);
+    let is_missing = |it: &Voter| {
+        !view.is_up(it.node) || it.is_caught_up == Some(false) || view.is_disk_full(it.node)
+    };
     let mut unknown = None;
     for bucket in view.buckets.iter().filter(|bucket| nodes.iter().any(|it| bucket.has_voter(*it)))
     {
@@ -70,16 +73,26 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
             });
         }
     }
+    if let Some(node) = nodes.iter().find(|it| view.is_disk_full(**it) && unknown.is_none()) {
+        return needed(format!(
+            "the other nodes have a majority, but the disk of node {node} is nearly full, so it may not start again until it has space"
+        ));
+    }
     unknown.map_or(Ok(subject), Err)
 }
 
-/// `missing` lists the bucket's other voters that are down or lagging.
+/// `missing` lists the bucket's other voters that are down, lagging or out of space.
 fn explain_quorum_loss(view: &ClusterView, bucket: &Bucket, missing: &[u64]) -> String {
     let (behind, down): (Vec<u64>, Vec<u64>) = missing.iter().partition(|node| view.is_up(**node));
+    let (full, behind): (Vec<u64>, Vec<u64>) =
+        behind.iter().partition(|it| view.is_disk_full(**it));
     let cause = match bucket.voters.len() {
         1 => "the node is its only voter".to_owned(),
         2 => "it has only two voters".to_owned(),
         _ if missing.is_empty() => "at least half of its voters are in that zone".to_owned(),
+        _ if down.is_empty() && behind.is_empty() => {
+            format!("{} nearly out of disk space", messages::nodes_with_verb(&full))
+        }
         _ if down.is_empty() => format!("{} not caught up", messages::nodes_with_verb(&behind)),
         _ => format!("{} down", messages::nodes_with_verb(&down)),
     };

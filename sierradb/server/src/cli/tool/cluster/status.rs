@@ -35,6 +35,9 @@ pub(super) fn print(view: &ClusterView, out: &mut impl Write) -> std::io::Result
     {
         writeln!(out, "{note}")?;
     }
+    for node in view.nodes.iter().filter(|it| view.is_disk_full(it.id) && it.stuck.is_empty()) {
+        writeln!(out, "warning: the disk of {} is nearly full. Free space on it", node.label())?;
+    }
     view.warnings.iter().try_for_each(|it| writeln!(out, "warning: {it}"))?;
     // Skip the moves of unavailable buckets: the outage printed above explains why they are stalled.
     let is_available = |id| view.buckets.iter().any(|it| it.id == id && view.is_available(it));

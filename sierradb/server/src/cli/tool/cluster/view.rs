@@ -47,6 +47,8 @@ pub(super) struct Member {
     pub(super) users_digest: Option<u64>,
     /// The buckets in which this node's replica has stopped storing entries.
     pub(super) stuck: Vec<u64>,
+    /// Whether its free space is below the reserve. Its replicas keep up only while their allocated space lasts.
+    pub(super) is_disk_full: bool,
     /// The zone that placement uses for this node.
     pub(super) zone: Option<String>,
     /// The zone that this node was started with, if it is up.
@@ -130,6 +132,10 @@ impl ClusterView {
 
     pub(super) fn is_up(&self, id: u64) -> bool {
         self.node(id).is_some_and(Member::is_up)
+    }
+
+    pub(super) fn is_disk_full(&self, id: u64) -> bool {
+        self.node(id).is_some_and(|it| it.is_up() && it.is_disk_full)
     }
 
     /// Whether a node has a replica, voting or not.
@@ -233,6 +239,7 @@ impl Member {
             anonymous: text(node, "anonymous"),
             users_digest: number(node, "users_digest"),
             stuck: numbers(node, "stuck"),
+            is_disk_full: boolean(node, "disk_full") == Some(true),
             zone: optional("zone"),
             configured_zone: optional("configured_zone"),
         }
