@@ -8,7 +8,7 @@ use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::error::{RepairError, lock};
-use super::notes::{has_notes, removal_features};
+use super::notes::{has_notes, required_features};
 use crate::base::error::OpenError;
 use crate::base::features::Feature;
 use crate::base::options::DatabaseOptions;
@@ -83,7 +83,7 @@ pub async fn rebuild_manifest(
     if has_notes(io, dir, &manifest).await? {
         manifest.requires = Feature::Notes.into();
     }
-    manifest.requires = manifest.requires.union(removal_features(io, dir, &manifest).await?);
+    manifest.requires = manifest.requires.union(required_features(io, dir, &manifest).await?);
     let kept = dir.join(CORRUPT_MANIFEST_NAME);
     match io.disk().rename(&dir.join(MANIFEST_NAME), &kept).await {
         // Without the sync, a power loss could keep the new manifest and undo the rename.

@@ -9,14 +9,14 @@ use sierradb_io::{Io, OpenOptions};
 use super::error::RepairError;
 use super::fragments::visit_readable_frames;
 use super::tail::segments_from;
-use crate::base::features::Features;
+use crate::base::features::{Feature, Features};
 use crate::base::note;
 use crate::cache::block_cache::{BlockCache, CacheOptions};
 use crate::directory::data_dir::bucket_dir;
 use crate::directory::manifest::Manifest;
 use crate::directory::offline::open_segment;
 use crate::index::file::sealed::SealedIndex;
-use crate::index::removed::frames::needed_features;
+use crate::index::removed::frames::{enables_feature, needed_features};
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::FrameKind;
 use crate::segment::reader::{FrameReader, read_segment_header};
@@ -63,14 +63,14 @@ async fn has_partition(io: &Io, path: &Path, partition: u16) -> Result<bool, Rep
     Ok(false)
 }
 
-/// Returns the features that the manifest must require because of the erasures and trims in `dir`. Without those
-/// features, a server would show removed events.
+/// Returns the features that the manifest must require because of the erasures, the trims and the key rule in `dir`.
+/// Without those features, a server would show removed events, or refuse its usual settings.
 ///
 /// This reads all logs, because the log records that enabled the features may be lost, or stored on other nodes.
 ///
 /// # Errors
 /// Fails on a disk error.
-pub(super) async fn removal_features(
+pub(super) async fn required_features(
     io: &Io,
     dir: &Path,
     manifest: &Manifest,
@@ -83,7 +83,11 @@ pub(super) async fn removal_features(
                 open_segment(io, &bucket.join(SegmentFile::Log.name(number)), OpenOptions::READ)
                     .await?;
             let visited = visit_readable_frames(file, u64::MAX, |frame| {
-                features = features.union(needed_features(frame, manifest.partition_count.into()));
+                let partition_count = manifest.partition_count.into();
+                let rules = [Feature::BraceKeys, Feature::SingleKey].into_iter();
+                let rules = rules.filter(|it| enables_feature(frame, partition_count, *it));
+                features = rules.map(Features::from).fold(features, Features::union);
+                features = features.union(needed_features(frame, partition_count));
             });
             visited.await?;
         }

@@ -311,6 +311,10 @@ mod tests {
             rebuild_manifest(&io, dir, &find_manifest(&io, dir).await.unwrap()).await.unwrap();
             let rebuilt = Manifest::load(&io, dir).await.unwrap().unwrap();
             assert!(rebuilt.requires.contains(Feature::Notes), "older releases must refuse it");
+            assert!(
+                rebuilt.requires.contains(Feature::BraceKeys),
+                "a server reads it before it opens"
+            );
             let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
             assert_eq!(database.key_rule(), KeyRule::Braces);
         });
