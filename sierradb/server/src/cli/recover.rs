@@ -63,6 +63,11 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
         "{dir} is now the data directory of a single-node server, with the new database_id {identity}. The file `history` in it \
          lists, for each partition, the first sequence that clients must read again."
     )?;
+    writeln!(
+        out,
+        "Recent changes of users, erasures and trims can be lost like appends, so a deleted user may be back. Check ACL LIST, \
+         and repeat those changes before clients connect."
+    )?;
     for bucket in to_repair {
         writeln!(
             out,
