@@ -23,7 +23,7 @@ pub fn decode_record(bytes: &[u8]) -> bool {
     let Ok(record) = ClusterFile::decode(&[bytes, line.as_bytes()].concat()) else { return false };
     let mut file = record.encode().to_vec();
     assert!(file.len() <= 16 * bytes.len(), "{} bytes became {}", bytes.len(), file.len());
-    assert_eq!(ClusterFile::decode(&file).as_ref(), Ok(&record));
+    assert_eq!(ClusterFile::decode(&file).ok().as_ref(), Some(&record));
 
     let at = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % (file.len() - 1);
     file.get_mut(at).into_iter().for_each(|byte| *byte ^= 1);
@@ -67,7 +67,7 @@ fn check_table(table: &NodeTable) {
     assert_eq!(NodeTable::decode(table.version, &table.encode()).as_ref(), Some(table));
     let mut record = ClusterFile::new(NodeId(1), Uuid::nil());
     record.set_table(table.clone());
-    assert_eq!(ClusterFile::decode(&record.encode()), Ok(record));
+    assert_eq!(ClusterFile::decode(&record.encode()).ok(), Some(record));
     if table.charter.founders.max(table.charter.bucket_count) > MAX_PLACED {
         return;
     }

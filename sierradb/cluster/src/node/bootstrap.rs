@@ -72,7 +72,13 @@ pub enum JoinError {
 
 impl From<ClusterFileError> for JoinError {
     fn from(error: ClusterFileError) -> Self {
-        Self::Record { cause: error.to_string() }
+        let remedy = match error {
+            ClusterFileError::Corrupt { .. } => {
+                ". Keep this directory, because it may hold the only copy of some events. If its cluster has no other node, move that file aside and start again. If every bucket has a majority without this node, move the directory aside and replace the node as after a lost disk"
+            }
+            _ => "",
+        };
+        Self::Record { cause: format!("{error}{remedy}") }
     }
 }
 

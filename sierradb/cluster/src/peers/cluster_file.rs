@@ -92,10 +92,15 @@ pub(crate) struct Member {
 pub(crate) enum ClusterFileError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error(
-        "the file `{NAME}` in the data directory is unusable: {cause}; stop the node, empty that directory, and replace the node as after a lost disk"
-    )]
+    /// The remedy depends on the caller, because the directory may hold the only copy of some events.
+    #[error("the file `{NAME}` in the data directory is corrupt: {cause}")]
     Corrupt { cause: String },
+    #[error(
+        "the file `{NAME}` in the data directory has format {format}, but this version reads only 1 and 2; use the release that wrote it"
+    )]
+    Format { format: u32 },
+    #[error("the access to the file `{NAME}` was interrupted by a shutdown")]
+    Interrupted,
 }
 
 impl ClusterFile {
@@ -107,7 +112,7 @@ impl ClusterFile {
     pub(crate) async fn load(io: &Io, dir: &Path) -> Result<Option<Self>, ClusterFileError> {
         let (world, dir) = (io.clone(), dir.to_owned());
         let read = on_own_thread(io, async move { Self::read(&world, &dir).await });
-        read.await.unwrap_or_else(|| Err(ClusterFileError::Corrupt { cause: "interrupted".into() }))
+        read.await.unwrap_or(Err(ClusterFileError::Interrupted))
     }
 
     /// Increments the startup count, and adds a random id for this startup to `lives`.
@@ -182,23 +187,27 @@ impl ClusterFile {
         let len = usize::try_from(file.len().await?).unwrap_or(MAX_BYTES).min(MAX_BYTES);
         let (bytes, read) = file.read_at(BytesMut::zeroed(len), 0).await;
         read?;
-        Self::decode(&bytes).map(Some).map_err(|cause| ClusterFileError::Corrupt { cause })
+        Self::decode(&bytes).map(Some)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ClusterFileError> {
+        let mut record = Self::parse(bytes).map_err(|cause| ClusterFileError::Corrupt { cause })?;
+        if !(1..=2).contains(&record.format) {
+            return Err(ClusterFileError::Format { format: record.format });
+        }
+        let (zones, names) = (record.zones.clone(), record.names.clone());
+        record.table = record.table.map(|table| table.with_zones(zones).with_names(names));
+        Ok(record)
+    }
+
+    fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
         let (content, last) = text.trim_end().rsplit_once('\n').ok_or("the file is truncated")?;
         let actual = format!("# crc32c {:08x}", crc32c::crc32c(content.as_bytes()));
         if last != actual {
             return Err(format!("bad checksum: last line is {last:?}, expected {actual:?}"));
         }
-        let mut record: Self = toml::from_str(content).map_err(|error| error.to_string())?;
-        if !(1..=2).contains(&record.format) {
-            return Err(format!("it has format {}, this version reads 1 and 2", record.format));
-        }
-        let (zones, names) = (record.zones.clone(), record.names.clone());
-        record.table = record.table.map(|table| table.with_zones(zones).with_names(names));
-        Ok(record)
+        toml::from_str(content).map_err(|error| error.to_string())
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -225,8 +234,7 @@ impl ClusterFile {
             let _lock = lock;
             world.replace_file(&dir, NAME, bytes).await
         });
-        let interrupted = || ClusterFileError::Corrupt { cause: "interrupted".into() };
-        Ok(stored.await.ok_or_else(interrupted)??)
+        Ok(stored.await.ok_or(ClusterFileError::Interrupted)??)
     }
 
     pub(crate) fn has_cluster(&self) -> bool {
@@ -277,7 +285,7 @@ mod tests {
         let member = record.member_mut(NodeId(2)).unwrap();
         (member.boot, member.address) = (7, "/ip4/10.0.0.2/tcp/9191".to_owned());
         let bytes = record.encode();
-        assert_eq!(ClusterFile::decode(&bytes), Ok(record));
+        assert_eq!(ClusterFile::decode(&bytes).unwrap(), record);
         let corrupt = String::from_utf8(bytes.to_vec()).unwrap().replace("boot = 7", "boot = 8");
         assert!(ClusterFile::decode(corrupt.as_bytes()).is_err());
     }
@@ -302,7 +310,7 @@ mod tests {
         let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(crate::topology::node_table::tests::table(3, 3));
         record.format = 3;
-        let error = ClusterFile::decode(&record.encode()).unwrap_err();
-        assert_eq!(error, "it has format 3, this version reads 1 and 2");
+        let error = ClusterFile::decode(&record.encode()).unwrap_err().to_string();
+        assert!(error.contains("has format 3") && error.ends_with("the release that wrote it"));
     }
 }

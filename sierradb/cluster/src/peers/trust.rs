@@ -260,7 +260,7 @@ fn log_refusal(index: u32, reason: &str, greeting: &Greeting) {
             "BOOT_WENT_BACK: refused node {index}: its data directory is an older copy. Start that node on its current directory. If that directory is lost, empty the copy, restart the node and run `sierradb cluster replace {index}`"
         ),
         KEY_CHANGED => tracing::error!(
-            "KEY_CHANGED: refused node {index}: its key differs from the recorded one. If its node.key is lost, empty its data directory, restart it and run `sierradb cluster replace {index}`"
+            "KEY_CHANGED: refused node {index}: its key differs from the recorded one. If its node.key is lost, and every bucket has a majority without it, move its data directory aside, restart it and run `sierradb cluster replace {index}`"
         ),
         FEATURE_UNSUPPORTED => tracing::error!(
             "FEATURE_UNSUPPORTED: refused node {index}: the cluster uses a feature that the older of the two releases does not have. Upgrade the node with the older release"

@@ -35,7 +35,7 @@ pub enum RecoveryError {
     Disk(#[from] DiskError),
     #[error("{cause}")]
     Failed { cause: String },
-    #[error("{dir} is not the data directory of a cluster node; if an earlier recovery has finished, it is that of a single-node server now", dir = dir.display())]
+    #[error("{dir} is not the data directory of a cluster node. Leave it out if it was started empty. If an earlier recovery has finished, it is that of a single-node server now", dir = dir.display())]
     NoMember { dir: PathBuf },
     #[error("{} belongs to a different cluster than {}; omit it", dir.display(), first.display())]
     OtherCluster { dir: PathBuf, first: PathBuf },

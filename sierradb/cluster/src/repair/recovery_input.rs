@@ -30,7 +30,10 @@ impl RecoveryInput {
         let no_member = || RecoveryError::NoMember { dir: dir.to_owned() };
         let options = Database::sizes_of(io, dir).await?.ok_or_else(no_member)?;
         let record = ClusterFile::load(io, dir).await.map_err(|error| RecoveryError::Failed {
-            cause: format!("{}: {error}", dir.display()),
+            cause: format!(
+                "{}: {error}. Keep this directory, and recover the others without it",
+                dir.display()
+            ),
         })?;
         let record = record.filter(ClusterFile::has_cluster).ok_or_else(no_member)?;
         if let Some(first) = opened.first().filter(|first| !is_same_cluster(&first.record, &record))

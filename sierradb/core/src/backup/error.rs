@@ -39,7 +39,7 @@ pub enum BackupError {
     Damaged { dir: PathBuf, cause: String },
     #[error("the backup in {dir} has format {format}, but this version reads only formats 1 and 2 in a directory, and formats 3 and 4 in S3; use the version and the kind of storage that it was written with", dir = dir.display())]
     Format { dir: PathBuf, format: String },
-    #[error("{dir} is a backup of another database, or of this one before it was restored; back up into a new directory", dir = dir.display())]
+    #[error("{dir} is a backup of another database, or of this one before it was restored. If you have restored or recovered it, back up into a new directory. Otherwise keep this backup, and check that the server is the right one and that its disk is mounted", dir = dir.display())]
     OtherDatabase { dir: PathBuf },
     #[error(
         "the log of bucket {bucket_id} has diverged from the backup in {dir}: it was repaired or replaced with a copy; keep this backup, and back up into a new directory", dir = dir.display()

@@ -92,7 +92,7 @@ Events without event_id are identified by their text, their line number and the 
 events are not duplicates, import the file with a new --source name.";
 
 const RESUME_HINT: &str = "\
-Run the same command again to resume; no event is stored twice. You can correct an invalid line or leave it empty, but the \
+Run the same command again to resume; no event is stored twice. If the line itself is invalid, correct it or leave it empty, but the \
 lines after it must keep their line numbers. --dry-run lists all invalid lines. Replace a truncated file instead, because its \
 last transaction may be incomplete.";
 

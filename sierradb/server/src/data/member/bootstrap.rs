@@ -247,7 +247,7 @@ impl<'a> Bootstrapper<'a> {
         };
         tracing::warn!(
             target: "sierradb_server::member::place",
-            "creating a new cluster in {}. {advice}. If the cluster already exists, stop this server, empty that directory, and restart with --node-index 0 and --join <client address of a member>",
+            "creating a new cluster in {}. {advice}. If the cluster already exists, stop this server, move that directory aside, and restart with --node-index 0 and --join <client address of a member>",
             self.config.dir.display()
         );
     }

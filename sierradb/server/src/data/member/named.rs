@@ -138,7 +138,7 @@ impl Bootstrapper<'_> {
             (self.config.dir.display(), &cluster.address, cluster.charter().identity);
         if let Some(other) = members.iter().find(|it| it.welcome.charter().identity != database) {
             return Ok(Some(format!(
-                "WRONG_CLUSTER: the nodes at {at} and {} belong to different clusters. Stop the one that should not run, and empty its data directory or remove its seed",
+                "WRONG_CLUSTER: the nodes at {at} and {} belong to different clusters. Stop the one that should not run, and move its data directory aside or remove its seed",
                 other.welcome.address
             )));
         }

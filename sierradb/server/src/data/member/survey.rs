@@ -99,7 +99,7 @@ impl Survey {
             && cluster_name_of(&welcome) == cluster.name
         {
             self.conflict = Some(format!(
-                "the node at {address} belongs to an existing cluster, and has connected to this one. If that cluster is lost or abandoned, stop that node and empty its data directory. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name"
+                "the node at {address} belongs to an existing cluster, and has connected to this one. If that cluster is lost or abandoned, stop that node and move its data directory aside. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name"
             ));
         }
     }
@@ -199,7 +199,7 @@ impl Survey {
             ))
         } else if restored.len() + usize::from(has_events) > 1 {
             Decision::Blocked(format!(
-                "events or a key rule of an earlier start are in the data directory of {}{}, but only one can begin the cluster. Empty the others",
+                "events or a key rule of an earlier start are in the data directory of {}{}, but only one can begin the cluster. Move the others aside",
                 list(&restored),
                 if has_events { " and of this node" } else { "" }
             ))

@@ -2,7 +2,7 @@
 
 use crate::kill::fleet::Unit;
 use crate::kill::ordered::call;
-use crate::process::run_at;
+use crate::process::{READY, run_at};
 use crate::resp::{Client, Fields};
 
 #[test]
@@ -77,4 +77,16 @@ fn server_log_and_cli_name_an_event_that_keeps_failing() {
     client.call("EAPPEND order-7 E");
     client.call("ETRIM order-7 BEFORE 1");
     run_at(unit.client, "group list").reports("waits for an event that has failed 8 times");
+}
+
+#[test]
+fn advice_for_a_corrupt_cluster_file_keeps_the_only_copy_of_the_events() {
+    let mut unit = Unit::new(&["--allow-join"], &[]).started();
+    Client::connect(unit.client).call("EAPPEND order-7 E");
+    let file = unit.kill().dir().join("cluster");
+    std::fs::write(&file, "corrupt").unwrap();
+    unit.start().fails_with("If its cluster has no other node, move that file aside");
+    std::fs::remove_file(file).unwrap();
+    unit.start().logs(READY);
+    assert_eq!(Client::connect(unit.client).call("EAPPEND order-7 E").int("stream_version"), 1);
 }
