@@ -26,6 +26,7 @@ mod probe;
 mod projection;
 mod read;
 mod router;
+mod scan;
 mod session;
 mod snapshots;
 pub(crate) mod transact;

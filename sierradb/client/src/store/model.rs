@@ -1,14 +1,15 @@
 //! Computes the state of a stream page by page, from its start or from a snapshot.
 
+use sierradb_protocol::ExpectedVersion;
 use sierradb_protocol::reply::RowBatch;
-use sierradb_protocol::{EventField, ExpectedVersion};
 
 use super::Store;
 use super::codec::{decode_error, without_content};
 use super::error::{BoxError, Error};
 use super::event::decode_payload;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
-use super::session::{KeyedSession, words};
+use super::scan::scan;
+use super::session::KeyedSession;
 use super::snapshots::{Snapshot, Snapshots, other_scope};
 use super::warnings::Warning;
 use crate::load::LoadedEvent;
@@ -88,17 +89,21 @@ impl<S, E> Model<S, E> {
         stream: &str,
     ) -> Result<(S, Option<u64>), Error> {
         // Only a trim justifies the search under the other key, which most loads would not need.
-        let other = match self.load_in(store, stream).await {
+        let error = match self.load_in(store, stream).await {
             Err(error @ Error::Removed { is_trimmed, .. })
                 if self.format.is_some() && (is_trimmed || self.erased.is_some()) =>
             {
-                other_scope(&store.scope, stream).ok_or(error)?
+                error
             }
             result => return result,
         };
+        let Some(other) = other_scope(&store.scope, stream) else { return Err(error) };
         let mut store = store.clone();
         store.scope = other;
-        self.load_in(&store, stream).await
+        match self.load_in(&store, stream).await? {
+            (_, None) => Err(error), // the stream has a third key
+            loaded => Ok(loaded),
+        }
     }
 
     async fn load_in(&self, store: &Store<E>, stream: &str) -> Result<(S, Option<u64>), Error> {
@@ -250,22 +255,7 @@ impl<'a> Replay<'a> {
     }
 
     async fn scan(&self, first: u64, trimmed_max: u64) -> Result<RowBatch, Error> {
-        let is_checked = self.scope.checks_keys();
-        let fields = if is_checked { FIELDS.with(EventField::PartitionKey) } else { FIELDS };
-        let names: Vec<_> = fields.as_slice().iter().map(|it| it.name()).collect();
-        let mut words = words!["ESCAN", self.stream, first, "+", self.scope.key_arguments()];
-        words.arg(("COUNT", PAGE_EVENTS, "FIELDS", names.len(), names));
-        let mut page = RowBatch::read(&self.scope.request(words, self.stream).await?, fields)?;
-        let mut found = page.rows.first().and_then(|it| it.partition_key);
-        if is_checked && found.is_none() && page.trimmed > 0 {
-            found = match self.scope.stream_key(self.stream).await {
-                Err(Error::Denied { .. }) => None, // loads have never needed `+esinfo`
-                found => found?,
-            };
-        }
-        if found.is_some_and(|it| self.scope.is_other_key(it)) {
-            (page.has_more, page.trimmed, page.rows) = (false, 0, Vec::new());
-        }
+        let page = scan(self.scope, self.stream, first, PAGE_EVENTS, FIELDS).await?;
         if page.trimmed > trimmed_max {
             // An erasure of the stream also removes the snapshot that covered the trimmed events.
             let events = events_with_ids(page)?;

@@ -13,6 +13,7 @@ use super::error::Error;
 use super::event::{self, Event, RawEvent};
 use super::filter;
 use super::limits::{PAGE_EVENTS, POLL_INTERVAL, READ_BLOCK_TIME};
+use super::scan::{is_other_key, stream_key};
 use super::session::{BoxFuture, KeyedSession, SendOptions, Session, words};
 use crate::group::milliseconds;
 use crate::system;
@@ -226,7 +227,7 @@ impl ReadCursor {
             )));
         }
         let page = TaggedBatch::read(&reply)?;
-        if page.events.first().is_some_and(|it| scope.is_other_key(it.partition_key)) {
+        if page.events.first().is_some_and(|it| is_other_key(scope, it.partition_key)) {
             self.is_at_end = true;
             return Ok(Vec::new());
         }
@@ -246,7 +247,7 @@ impl ReadCursor {
         if scope.key.is_some() && self.partition_key.is_none() {
             // `EREAD` would not wait for a stream that has another key.
             self.partition_key =
-                scope.stream_key(stream).await?.filter(|it| !scope.is_other_key(*it));
+                stream_key(scope, stream).await?.filter(|it| !is_other_key(scope, *it));
             can_block &= self.partition_key.is_some();
         }
         if !can_block {

@@ -421,25 +421,6 @@ impl KeyedSession {
     pub(super) fn key_arguments(&self) -> Option<(&str, &str)> {
         self.key.as_deref().map(|key| ("KEY", key))
     }
-
-    /// Returns whether reads must check the key of a stream. The server uses a key only to choose a partition, in which
-    /// it can find the stream under another key. A keyed store must see such a stream as empty.
-    pub(super) fn checks_keys(&self) -> bool {
-        self.key.is_some() && self.session.key_rule != KeyRule::Single
-    }
-
-    pub(super) fn is_other_key(&self, found: Uuid) -> bool {
-        let own = self.key.as_deref().filter(|_| self.checks_keys());
-        own.is_some_and(|own| self.session.key_rule.key_of(own.as_bytes()) != found)
-    }
-
-    /// Returns the key that the stream has in the partition of this key, or `None` if it is not there.
-    pub(super) async fn stream_key(&self, stream: &str) -> Result<Option<Uuid>, Error> {
-        match self.request(words!["ESINFO", stream, self.key_arguments()], stream).await? {
-            Value::Null => Ok(None),
-            info => Ok(Some(Fields::of(&info)?.get("partition_key")?.uuid()?)),
-        }
-    }
 }
 
 /// A flag that stays set, and for which tasks can wait.

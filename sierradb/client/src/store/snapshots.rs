@@ -14,6 +14,7 @@ use sierradb_protocol::{EventField, ExpectedVersion, FieldList, Value};
 use super::error::{BoxError, Error};
 use super::event::{EncodedEvent, NOTICE_PREFIX};
 use super::limits::SNAPSHOT_SEARCH_MAX;
+use super::scan::stream_key;
 use super::session::{KeyedSession, words};
 use super::warnings::Warning;
 use super::write::{expected_version, stream_check, write};
@@ -238,7 +239,7 @@ async fn current_schema(
     stream: &str,
     name: &str,
 ) -> Result<Option<String>, Error> {
-    let Some(key) = scope.stream_key(stream).await?.map(|it| it.to_string()) else {
+    let Some(key) = stream_key(scope, stream).await?.map(|it| it.to_string()) else {
         return Ok(None);
     };
     let words = words!["ESINFO", format!("{NOTICE_PREFIX}{key}"), "PARTITION_KEY", key];

@@ -19,6 +19,7 @@ use super::event::{self, EncodedEvent, Event, Metadata, NewEvent, RawEvent};
 use super::filter::{self, Arguments};
 use super::limits::{CONFLICT_RETRIES_MAX, PAGE_EVENTS};
 use super::model::Model;
+use super::scan::is_hidden;
 use super::session::{BoxFuture, KeyedSession, lock, words};
 use super::warnings::Warning;
 use super::write::{Receipt, expected_version, find_receipt, stream_check, write, write_id};
@@ -262,7 +263,7 @@ impl Decision {
             let actual = read_position(
                 &scope.request(words!["ESVER", stream, scope.key_arguments()], stream).await?,
             )?;
-            if actual != *version {
+            if actual != *version && !(version.is_none() && is_hidden(scope, stream).await?) {
                 let message = format!("stream {stream:?} has changed during the decision");
                 let expected = expected_version(*version);
                 return Ok(Some(Error::wrong_version(message, stream, expected, actual.into())));

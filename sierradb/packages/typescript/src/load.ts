@@ -35,7 +35,9 @@ export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, 
     const hasTrim = error instanceof Removed && (error.isTrimmed || model.erased !== undefined);
     const other = hasTrim && model.snapshot !== undefined && otherScope(scope, stream);
     if (!other) throw error;
-    return loadIn(other, model, stream);
+    const loaded = await loadIn(other, model, stream);
+    if (loaded.version === "empty") throw error; // The stream has a third key.
+    return loaded;
   }
 }
 

@@ -31,6 +31,13 @@ export async function scan<R extends unknown[]>(
   return !found || `${found}` === client.layout.keyUuid(key) ? page : { events: [], has_more: false };
 }
 
+/** Returns whether a stream that the server has found belongs to another key. */
+export async function isHidden(scope: Scope, stream: string): Promise<boolean> {
+  if (scope.key === undefined || scope.client.layout.isSingle) return false;
+  const page = await scan(scope, stream, [0, "+", "COUNT", 1], []);
+  return !page.events.length && !page.trimmed;
+}
+
 /** Returns the key that the stream has in the partition of `key`, or undefined if it is not there. */
 export async function streamKey(client: Client, key: string, stream: string, signal?: AbortSignal): Promise<string | undefined> {
   const info = await client.request<{ partition_key: Text } | null>(["ESINFO", stream, "KEY", key], { target: key, signal });

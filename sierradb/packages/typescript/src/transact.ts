@@ -8,6 +8,7 @@ import { decodeMaps, encode, type Encoded, type EventMap, type Page } from "./ev
 import { alternatives, FILTER, filterWords, matches, wordsOf, type Alternative } from "./filter.js";
 import * as limits from "./limits.js";
 import { load } from "./load.js";
+import { isHidden } from "./scan.js";
 import { currentTrace, type TraceContext } from "./tracing.js";
 import type { AnyEvent, Event, Filter, Model, NewEvent, OneOrMany, Receipt, Transaction, Version } from "./types.js";
 import { write, writeId, written } from "./write.js";
@@ -154,7 +155,7 @@ class Decision {
     for (const [stream, expected] of this.#versions) {
       const words = ["ESVER", stream, ...keyWords(key)];
       const actual = (await client.request<number | null>(words, { target: key ?? stream })) ?? "empty";
-      if (actual !== expected) {
+      if (actual !== expected && !(expected === "empty" && (await isHidden(this.scope, stream)))) {
         return new Conflict(`stream '${stream}' has changed during the decision`, { stream, expected, actual });
       }
     }

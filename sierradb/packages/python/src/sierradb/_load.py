@@ -27,7 +27,11 @@ async def load(client: Client, key: str | None, model: Model[S], stream: str) ->
         has_trim = error.is_trimmed or model.erased is not None
         if not (others and has_trim and model.snapshot is not None):
             raise
-    return await _load(client, others[0], model, stream)
+        removed = error
+    loaded = await _load(client, others[0], model, stream)
+    if loaded.version == "empty":  # the stream has a third key
+        raise removed
+    return loaded
 
 
 async def _load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:

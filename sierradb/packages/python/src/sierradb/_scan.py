@@ -37,6 +37,14 @@ async def scan(
     return {b"events": [], b"has_more": False}
 
 
+async def is_hidden(client: Client, key: str | None, stream: str) -> bool:
+    """Whether a stream that the server has found belongs to another key."""
+    if key is None or client.layout.is_single:
+        return False
+    page = await scan(client, key, stream, (0, b"+", b"COUNT", 1), ())
+    return not page[b"events"] and b"trimmed" not in page
+
+
 async def stream_key(client: Client, key: str, stream: str) -> bytes | None:
     """Returns the key that the stream has in the partition of `key`, or None if it is not there."""
     info = await client.request(("ESINFO", stream, "KEY", key), key)

@@ -12,6 +12,7 @@ from ._events import Encoded, check_stream, decode_maps, encode, key_words
 from ._filter import Alternative, Filter, Match, alternatives, joined, matching
 from ._load import load
 from ._runtime import Unfinished
+from ._scan import is_hidden
 from ._values import Event, Model, NewEvent, Receipt, S, Version, Word, check_names
 from ._write import write, write_id, written
 
@@ -156,6 +157,8 @@ class Decision:
             found = await self._client.request(words, self._key or stream)
             actual: Version = "empty" if found is None else found
             if actual != expected:
+                if expected == "empty" and await is_hidden(self._client, self._key, stream):
+                    continue
                 message = f"stream {stream!r} has changed during the decision"
                 return Conflict(message, stream=stream, expected=expected, actual=actual)
         for alternative, start in self._queries.items():
