@@ -74,7 +74,7 @@ impl From<ClusterFileError> for JoinError {
     fn from(error: ClusterFileError) -> Self {
         let remedy = match error {
             ClusterFileError::Corrupt { .. } => {
-                ". Keep this directory, because it may hold the only copy of some events. If its cluster has no other node, move that file aside and start again. If every bucket has a majority without this node, move the directory aside and replace the node as after a lost disk"
+                ". Keep this directory, because it may hold the only copy of some events. If its cluster has no other node, move that file aside, and start it as a single server, without cluster settings. If every bucket has a majority without this node, move the directory aside and replace the node as after a lost disk"
             }
             _ => "",
         };

@@ -87,6 +87,7 @@ fn advice_for_a_corrupt_cluster_file_keeps_the_only_copy_of_the_events() {
     std::fs::write(&file, "corrupt").unwrap();
     unit.start().fails_with("If its cluster has no other node, move that file aside");
     std::fs::remove_file(file).unwrap();
+    unit.flags.clear();
     unit.start().logs(READY);
     assert_eq!(Client::connect(unit.client).call("EAPPEND order-7 E").int("stream_version"), 1);
 }
