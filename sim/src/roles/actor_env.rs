@@ -13,9 +13,11 @@ use tokio::sync::MutexGuard;
 use super::link::{Link, split_args};
 use super::{members, users};
 use crate::config::FaultClass;
+use crate::disks::DIR;
 use crate::history::AppendFailure;
 use crate::lane::everything::fleet::{Fleet, MemberStatus, StartMode};
 use crate::net::TurmoilNet;
+use crate::oracle::quorum::read_frames;
 use crate::oracle::removal_permits;
 use crate::spec::RunSpec;
 use crate::violation::CheckResult;
@@ -342,7 +344,11 @@ impl HaltGuard<'_> {
         // With names, the restored node waits for two further founders. Two nodes would have another factor.
         let others = fleet.with_status(MemberStatus::Spare).into_iter().filter(|it| *it != machine);
         let others: Vec<_> = others.take(joiners.min(2)).collect();
-        let others = others.iter().filter(|_| others.len() == 2).copied();
+        // Without log entries, it would be one of three equal founders, but the model expects it to begin alone.
+        let has_entries = (0..env.ctx.world.buckets).any(|bucket| {
+            !read_frames(&first.host, &format!("{DIR}/buckets/{bucket:05}")).is_empty()
+        });
+        let others = others.iter().filter(|_| others.len() == 2 && has_entries).copied();
         *fleet.founders.borrow_mut() = others.chain([machine]).collect();
         let successor = users::begin_era(env, machine);
         first.disk_changes.set(first.disk_changes.get() + 1);
