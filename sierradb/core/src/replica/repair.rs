@@ -77,7 +77,7 @@ impl ReplicaLog {
     }
 
     /// Derives the header of a segment with committed entries from the end of the segment before it.
-    async fn derive_header(&self, number: u64) -> Option<SegmentHeader> {
+    pub(super) async fn derive_header(&self, number: u64) -> Option<SegmentHeader> {
         self.segment_file(number).filter(|(_, end)| *end > FIRST_FRAME_OFFSET)?;
         let own = *self.write_position().header();
         let first = SegmentHeader::first(own.group, own.segment_size_bytes, own.partition_count);

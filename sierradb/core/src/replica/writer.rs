@@ -450,7 +450,7 @@ impl ReplicaWriter {
         self.rewind_to(segment, end).await
     }
 
-    /// Returns the segment before the active one and the end of its frames, or `None` if it is missing or not writable.
+    /// Returns the segment before the active one and the end of its frames, or `None` if it or its header is lost.
     async fn previous_segment(&self) -> Result<Option<(Arc<TailSegment>, u64)>, WriteFailure> {
         let number = self.writer.log.active.header().number - 1;
         let last = {
@@ -469,12 +469,14 @@ impl ReplicaWriter {
             last.and_then(|it| Some((Arc::clone(&it.file), it.end?.end_offset)))
         };
         let Some((file, end_offset)) = found else { return Ok(None) };
-        match read_header_of(file.raw.as_ref(), number).await {
-            Ok(header) => Ok(Some((Arc::new(TailSegment { header, file }), end_offset))),
+        let header = match read_header_of(file.raw.as_ref(), number).await {
+            Ok(header) => Some(header),
             Err(ReadHeaderError::Disk(error)) if error.kind != DiskErrorKind::Io => {
-                Err(error.into())
+                return Err(error.into());
             }
-            Err(_) => Ok(None), // leave a corrupt segment unchanged
-        }
+            // A corrupt header must not make this replica begin a segment at another entry than its peers.
+            Err(_) => ReplicaLog { shared: Arc::clone(&self.shared) }.derive_header(number).await,
+        };
+        Ok(header.map(|header| (Arc::new(TailSegment { header, file }), end_offset)))
     }
 }
