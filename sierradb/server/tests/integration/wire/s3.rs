@@ -232,13 +232,21 @@ fn a_continuous_backup_copies_deleted_objects_again() {
     let line = format!("backup s3://backups/shop --follow --server {}", shop.server.addr);
     let mut follower = Process::spawn(&mut tool(&shop.dir, shop.s3.port, &line));
     follower.read_log_until("; following");
+    follower.signal("STOP"); // it must find all objects or none
     for key in shop.s3.pieces() {
         shop.s3.send("DELETE", &key, b"");
     }
+    follower.signal("CONT");
     shop.server.resp3().store("EAPPEND other Placed");
-    follower.read_log_until("were deleted");
-    follower.read_log_until("; following");
-    shop.restore(shop.s3.port).exits(0).says(": 2 events");
+    // The verification after the first snapshot can notice the loss before the probe does.
+    until(|| {
+        ["were deleted", "the object is missing"].iter().any(|it| follower.log().contains(it))
+    });
+    until(|| {
+        std::fs::remove_dir_all(shop.dir.join("restored")).ok();
+        let restored = shop.restore(shop.s3.port);
+        restored.code == 0 && restored.text().contains(": 2 events")
+    });
 }
 
 #[test]
