@@ -140,6 +140,8 @@ pub(crate) struct TailContext<'a> {
     pub(crate) manifest: &'a Manifest,
     /// The highest log index known to have been durable on this node.
     pub(crate) durable_index: u64,
+    /// Whether the segment's checkpoint or sync marker covers more than its valid frames.
+    pub(crate) was_longer: bool,
     /// Whether the log is replicated. If so, other nodes may have committed entries that were never durable here.
     pub(crate) is_replica: bool,
     /// The last saved end of the log. The log reached at least this far.
@@ -168,10 +170,12 @@ impl TailContext<'_> {
             tail_scan.commit_hint = 0;
         }
         let place = (segment.number, expected.end_offset);
-        let went_on = self.noted.is_some_and(|noted| noted.place > place);
+        let beyond = self.noted.filter(|noted| noted.place > place);
+        let went_on = beyond.is_some();
         let scene = TailEvidence {
             tail_scan,
             durable_index: self.durable_index.max(if went_on { expected.next_index } else { 0 }),
+            was_longer: self.was_longer || beyond.is_some_and(|it| it.place.0 == segment.number),
             max_frame_len: max_frame_len(self.manifest),
             later: self.inspect_later(later).await?,
         };

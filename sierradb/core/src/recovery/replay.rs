@@ -184,7 +184,7 @@ impl<'a> Replay<'a> {
         }
         // There is no header: the file was preallocated and never used, or its first batch was torn.
         let scene_end = LogEnd { end_offset: 0, ..end };
-        let (verdict, nonzero_end) = self.classify_end(candidate, scene_end, later).await?;
+        let (verdict, nonzero_end) = self.classify_end(candidate, scene_end, false, later).await?;
         match verdict {
             TailVerdict::CleanEnd => {
                 self.io.mark(site!("recovery.prepared_segment_empty"));
@@ -227,7 +227,7 @@ impl<'a> Replay<'a> {
             recalled.index = LiveIndex::new(hash_seed);
             recalled.end = None;
         }
-        let is_marked = recalled.marker.is_some();
+        let marked_index = recalled.marker.map(|marker| marker.index);
         let checkpointed = recalled.end.map_or(0, |end| end.end_offset);
         let (mut live, position) = self.resume_at_checkpoint(candidate, header, recalled).await;
         self.index_before_checkpoint(&mut live);
@@ -240,10 +240,11 @@ impl<'a> Replay<'a> {
         } else {
             let cause =
                 scanned.1.map_or_else(|| "unexpected end of file".to_owned(), |bad| bad.message());
-            if end.end_offset < checkpointed {
+            let was_longer = end.end_offset < checkpointed || marked_index >= Some(end.next_index);
+            if was_longer {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
-            self.handle_segment_end(candidate, end, later, &cause).await?
+            self.handle_segment_end(candidate, end, was_longer, later, &cause).await?
                 && !self.is_before_sealed(candidate, end, later)
         };
         if self.tail.is_none() {
@@ -254,7 +255,7 @@ impl<'a> Replay<'a> {
         if is_rolled {
             return Ok(Some(end));
         }
-        if self.tail.is_some() && !is_marked && self.corruption.is_none() {
+        if self.tail.is_some() && marked_index.is_none() && self.corruption.is_none() {
             // A replica erases its sync markers before truncating its log. So if there is no marker, a truncation may
             // have been interrupted before it was durable. Truncate again.
             self.truncate(candidate, end.end_offset).await?;
@@ -271,10 +272,11 @@ impl<'a> Replay<'a> {
         &mut self,
         candidate: &FoundSegment,
         end: LogEnd,
+        was_longer: bool,
         later: &[FoundSegment],
         cause: &str,
     ) -> Result<bool, OpenError> {
-        let (verdict, nonzero_end) = self.classify_end(candidate, end, later).await?;
+        let (verdict, nonzero_end) = self.classify_end(candidate, end, was_longer, later).await?;
         match verdict {
             TailVerdict::CleanEnd if later.first().is_some_and(|next| next.header.is_ok()) => {
                 Ok(true)
@@ -311,7 +313,7 @@ impl<'a> Replay<'a> {
         while let Some((candidate, later)) = left.split_first() {
             left = later;
             let start = LogEnd { end_offset: 0, ..end };
-            let (verdict, nonzero_end) = self.classify_end(candidate, start, later).await?;
+            let (verdict, nonzero_end) = self.classify_end(candidate, start, false, later).await?;
             match verdict {
                 TailVerdict::CleanEnd => {}
                 TailVerdict::Torn => self.truncate_torn(candidate, 0..nonzero_end).await?,
@@ -446,6 +448,7 @@ impl<'a> Replay<'a> {
         &mut self,
         candidate: &FoundSegment,
         expected: LogEnd,
+        was_longer: bool,
         later: &[FoundSegment],
     ) -> Result<(TailVerdict, u64), OpenError> {
         if expected.end_offset == 0 {
@@ -458,6 +461,7 @@ impl<'a> Replay<'a> {
         let evidence = TailContext {
             manifest: &self.settings.manifest,
             durable_index: self.durable_index,
+            was_longer,
             is_replica: self.tail.is_some(),
             noted,
             unreadable: self.unreadable,

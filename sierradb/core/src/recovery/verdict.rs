@@ -15,8 +15,8 @@
 //! Corruption is in the *middle* if valid frames follow it and lead to the last valid frame of the log, so that its
 //! extent is known. Otherwise it is a *tail* of unknown extent. A later segment whose header continues the log makes
 //! any position a clean end: rolling is a pure function of the log, so no frame is missing. If the next file has
-//! content but no valid header, zeros are a clean end too. The caller must then classify that file at offset 0, where
-//! it finds either a torn first batch or corruption.
+//! content but no valid header, zeros are a clean end too, unless this segment is known to have been longer. The caller
+//! must then classify that file at offset 0, where it finds either a torn first batch or corruption.
 
 use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::directory::manifest::Manifest;
@@ -32,6 +32,8 @@ pub(crate) struct TailEvidence {
     /// The highest log index that was durable on this node, according to the state file, a sync marker or a checkpoint
     /// delta.
     pub(crate) durable_index: u64,
+    /// Whether the missing frame is known to have been in this segment, and not in a later one.
+    pub(crate) was_longer: bool,
     /// Length of the largest frame that this database may hold.
     pub(crate) max_frame_len: u64,
     /// The contents of later segment files.
@@ -93,7 +95,7 @@ pub(crate) fn classify_tail(scene: &TailEvidence) -> TailVerdict {
     let goes_on_unreadably = found.is_in_frames() && scene.later == LaterSegments::Unreadable;
     let was_durable = was_durable(scene);
     match found.nature {
-        TailKind::Zeros if goes_on_unreadably => TailVerdict::CleanEnd,
+        TailKind::Zeros if goes_on_unreadably && !scene.was_longer => TailVerdict::CleanEnd,
         TailKind::Zeros if !was_durable => TailVerdict::CleanEnd,
         TailKind::Header(ZeroSectors::SomeZero)
         | TailKind::Body(ZeroSectors::SomeZero)

@@ -4,10 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use sierradb_io::sim::{CrashKind, CrashPoint, MetadataOrder, SimConfig, SimHost, SurvivalRate};
-use sierradb_io::{Io, os};
+use sierradb_io::{Io, OpenOptions, os};
 use uuid::Uuid;
 
 use super::*;
+use crate::cache::cached_file::read as read_bytes;
 use crate::{
     AppendError, Database, DatabaseOptions, EventRecord, ExpectedVersion, NewEvent, PartitionId,
     ReadRange, StreamId, Transaction,
@@ -160,6 +161,46 @@ fn corrupt_segment_header_discards_that_segment_and_later_ones() {
     assert_eq!(loss.frame_count, 50 - left as u64);
     assert!(loss.frames.iter().all(|frame| frame.is_readable));
     assert!(std::fs::exists(file(dir.path(), "damaged/0000000003.seg")).unwrap());
+}
+
+#[test]
+fn repair_begins_at_a_truncated_segment_even_if_the_next_header_is_corrupt() {
+    sierradb_io::sim::run(0, |host| async move {
+        let (io, dir) = (host.boot(), Path::new("/data"));
+        let stream = StreamId::new("s").unwrap();
+        let fill = async |count| {
+            let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            for _ in 0..count {
+                db.append(&stream, crate::EventData::new("E", vec![7; 3000])).await.unwrap();
+            }
+            db.close().await;
+        };
+        let read = async |name| {
+            let file = io.disk().open(&file(dir, name), OpenOptions::READ).await.unwrap();
+            read_bytes(file.as_ref(), 0, 64 << 10).await.unwrap()
+        };
+        let replace = async |name, bytes| {
+            io.replace_file(&file(dir, ""), name, bytes).await.unwrap();
+        };
+        fill(15).await;
+        let checkpoint = read("0000000001.ckp").await;
+        fill(7).await;
+        // The first segment is full but not sealed yet, and loses all of its frames.
+        replace("0000000001.ckp", checkpoint).await;
+        io.remove_if_present(&file(dir, "0000000001.idx")).await.unwrap();
+        replace("0000000001.seg", read("0000000001.seg").await.slice(..4096)).await;
+        let mut second = read("0000000002.seg").await.to_vec();
+        second[..64].fill(1);
+        replace("0000000002.seg", second.into()).await;
+
+        let report = crate::verify(&io, dir, Default::default(), &mut |_| {}).await.unwrap();
+        assert_eq!(report.findings[0].segment, Some(1), "{report:?}");
+        let loss = find_hole_loss(&io, dir, 0).await.unwrap();
+        accept_hole(&io, dir, &loss).await.unwrap();
+        let again = find_hole_loss(&io, dir, 0).await;
+        assert!(matches!(again, Err(RepairError::LogSound { .. })), "{again:?}");
+        assert_eq!((loss.segment, loss.offset), (1, 4096));
+    });
 }
 
 #[test]

@@ -63,6 +63,8 @@ pub(super) struct BucketCheck<'a> {
     is_replica: bool,
     /// The offset up to which a checkpoint covers the segment being checked.
     checkpointed: u64,
+    /// The log index in the sync marker of the segment being checked.
+    marked_index: Option<u64>,
     /// Whether the segment being read has a redacted event.
     is_redacted: bool,
     runs: Vec<FrameRange>,
@@ -102,6 +104,7 @@ impl<'a> BucketCheck<'a> {
             durable_index: 0,
             is_replica: false,
             checkpointed: 0,
+            marked_index: None,
             is_redacted: false,
             runs: Vec::new(),
             noted: None,
@@ -251,7 +254,7 @@ impl<'a> BucketCheck<'a> {
                 load_orphan_checkpoint(io, &self.dir, bucket_id, manifest, number, index).await;
             self.durable_index = self.durable_index.max(durable_index);
         }
-        let (verdict, tail_scan) = self.classify_end(segment, start, later).await?;
+        let (verdict, tail_scan) = self.classify_end(segment, start, false, later).await?;
         let place = FindingLocation::at(segment.number, 0);
         match verdict {
             TailVerdict::CleanEnd => {}
@@ -301,7 +304,7 @@ impl<'a> BucketCheck<'a> {
         on_progress: OnProgress<'_>,
     ) -> Result<SegmentOutcome, DiskError> {
         self.report.segments += 1;
-        self.checkpointed = 0;
+        (self.checkpointed, self.marked_index) = (0, None);
         self.is_redacted = false;
         let next = later.first().and_then(|next| next.header.as_ref().ok());
         if self.depth == VerifyDepth::Quick
@@ -315,9 +318,9 @@ impl<'a> BucketCheck<'a> {
             let seed = self.manifest.hash_seed;
             let recalled =
                 checkpoint::file::load_checkpoint(self.io, &self.dir, &header, seed).await;
-            let marked = recalled.marker.map_or(0, |marker| marker.index);
+            self.marked_index = recalled.marker.map(|marker| marker.index);
             self.checkpointed = recalled.end.map_or(0, |end| end.end_offset);
-            self.durable_index = self.durable_index.max(marked);
+            self.durable_index = self.durable_index.max(self.marked_index.unwrap_or(0));
         }
         let (step, is_whole) = self.check_frames(segment, header, later, on_progress).await?;
         if let (SegmentOutcome::Next(end), true) = (&step, is_whole)
@@ -403,10 +406,12 @@ impl<'a> BucketCheck<'a> {
         let mut is_whole = true;
         loop {
             let (end, cause) = self.check_valid_frames(segment, from, on_progress).await?;
-            if end.end_offset < self.checkpointed {
+            let was_longer =
+                end.end_offset < self.checkpointed || self.marked_index >= Some(end.next_index);
+            if was_longer {
                 self.durable_index = self.durable_index.max(end.next_index);
             }
-            let (verdict, tail_scan) = self.classify_end(segment, end, later).await?;
+            let (verdict, tail_scan) = self.classify_end(segment, end, was_longer, later).await?;
             let place = FindingLocation::at(segment.number, end.end_offset);
             match verdict {
                 TailVerdict::CleanEnd => {
@@ -515,11 +520,13 @@ impl<'a> BucketCheck<'a> {
         &self,
         segment: &FoundSegment,
         expected: LogEnd,
+        was_longer: bool,
         later: &[FoundSegment],
     ) -> Result<(TailVerdict, TailScan), DiskError> {
         let evidence = TailContext {
             manifest: self.manifest,
             durable_index: self.durable_index,
+            was_longer,
             is_replica: self.is_replica,
             noted: self.noted,
             unreadable: OnUnreadable::Corrupt,

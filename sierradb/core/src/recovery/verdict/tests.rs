@@ -23,7 +23,8 @@ fn evidence(nature: TailKind) -> TailEvidence {
         last_index: 0,
         last_run: None,
     };
-    TailEvidence { tail_scan, durable_index: 9, max_frame_len: 4096, later: LaterSegments::Nothing }
+    let later = LaterSegments::Nothing;
+    TailEvidence { tail_scan, durable_index: 9, was_longer: false, max_frame_len: 4096, later }
 }
 
 fn durable(nature: TailKind) -> TailEvidence {
@@ -112,6 +113,8 @@ fn segment_before_an_unreadable_segment_may_end_in_zeros_but_not_in_a_partial_fr
     assert_eq!(verdict, TailVerdict::CleanEnd);
     let verdict = classify_tail(&TailEvidence { later, ..durable(TailKind::Zeros) });
     assert_eq!(verdict, TailVerdict::CleanEnd);
+    let truncated = TailEvidence { later, was_longer: true, ..durable(TailKind::Zeros) };
+    assert_eq!(classify_tail(&truncated), TailVerdict::CorruptTail);
     for nature in TORN {
         let verdict = classify_tail(&TailEvidence { later, ..evidence(nature) });
         assert_eq!(verdict, TailVerdict::CorruptTail);
@@ -235,7 +238,8 @@ fn start_up(crash: &Crash, durable_index: u64) -> (LogEnd, TailVerdict) {
     let tail_scan = poll_once(scan_tail(disk, end, OnUnreadable::Fail)).unwrap();
     let max_frame_len = frame::frame_len(3000);
     let later = LaterSegments::Nothing;
-    (end, classify_tail(&TailEvidence { tail_scan, durable_index, max_frame_len, later }))
+    let scene = TailEvidence { tail_scan, durable_index, was_longer: false, max_frame_len, later };
+    (end, classify_tail(&scene))
 }
 
 // The nightly run sets `PROPTEST_CASES` to check 20,000 images per test.
