@@ -281,6 +281,28 @@ impl LogWriter {
         Ok(DataFile::new(header.number, view, self.log.cache.clone(), FIRST_FRAME_OFFSET))
     }
 
+    /// Moves the write position back to the end of `active`, which may be an earlier segment. The files must have only
+    /// zeros after that position.
+    ///
+    /// # Errors
+    /// On [`WriteFailure`], the position is unchanged.
+    pub(crate) async fn rewind_to(&mut self, active: ActiveSegment) -> Result<(), WriteFailure> {
+        let number = active.header().number;
+        if number != self.log.active.header().number {
+            let space = loop {
+                match self.log.space.rewind_to(number).await {
+                    Ok(space) => break space.ok_or(WriteFailure::Poisoned)?,
+                    Err(error) => self.wait_before_retry(error).await?,
+                }
+            };
+            self.log.file = space.file().clone();
+            self.log.has_header = true;
+        }
+        self.log.active = active;
+        self.log.space.set_end(active.end().end_offset);
+        Ok(())
+    }
+
     pub(crate) fn has_unmarked_sync(&self) -> bool {
         self.unmarked > 0
     }

@@ -29,6 +29,7 @@ use crate::append::planner::PlanStart;
 use crate::base::knobs::{GATHER_TURNS, LARGE_BATCH_APPENDS, LONE_BATCH_BYTES};
 use crate::base::limits::{GATHER_TIME, SMALL_BATCH_APPENDS};
 use crate::directory::data_dir::holding_lock;
+use crate::index::lookup::DataFile;
 use crate::segment::file::ActiveSegment;
 
 pub(crate) struct Writer {
@@ -144,20 +145,33 @@ impl Writer {
         at_work: &ActiveGuard,
     ) -> Result<(), WriteFailure> {
         while let Some(first_len) = frames.first_len() {
-            if !self.writer.log.active.fits(first_len) {
-                let file = self.writer.roll().await?;
-                self.bucket.roll(file);
-            }
+            let before = self.writer.log.active;
+            let next = if before.fits(first_len) { None } else { Some(self.writer.roll().await?) };
             let log = &self.writer.log;
             let place =
                 BatchPosition { before: log.active, has_header: log.has_header, term: log.term };
             let mut batch = Batch::take_from(&mut frames, place);
-            batch.set_padding(
-                self.writer.allocate_space(batch.end_offset(), batch.last_index()).await?,
-            );
+            let padding = self.writer.allocate_space(batch.end_offset(), batch.last_index()).await;
+            if let Some(file) = next {
+                let is_full =
+                    matches!(padding, Err(WriteFailure::NoSpace(_) | WriteFailure::Reserved));
+                if is_full { self.undo_roll(before, file).await? } else { self.bucket.roll(file) }
+            }
+            batch.set_padding(padding?);
             self.write(batch, at_work).await?;
         }
         Ok(())
+    }
+
+    /// Returns to the segment `before`, because the disk has no room for the entry that was to begin `next`. A shorter
+    /// entry may take its place, and a node that joins later would put that entry into `before`.
+    async fn undo_roll(
+        &mut self,
+        before: ActiveSegment,
+        next: Arc<DataFile>,
+    ) -> Result<(), WriteFailure> {
+        self.io.mark(site!("append.roll_undone"));
+        self.writer.rewind_to(before).await.inspect_err(|_| self.bucket.roll(next))
     }
 
     /// Writes a batch at the end of the log, syncs it and acknowledges it.

@@ -149,12 +149,17 @@ async fn recover_once(
     unreadable: OnUnreadable,
 ) -> Result<RecoveredBucket, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
-    let state = read_state(io, &dir, bucket_id, unreadable, settings).await?;
-    let mut walk = Replay::new(io, bucket_id, settings, &state, ReplayMode::Repair, unreadable);
+    let mut state = read_state(io, &dir, bucket_id, unreadable, settings).await?;
     let entries = list_dir(io, &dir).await?;
     overwrite::finish_interrupted(io, &dir, &entries, unreadable).await?;
-    let candidates = list_segments(io, bucket_id, settings, unreadable).await?;
-    walk.run(candidates, state.first_segment).await?;
+    let mut walk = loop {
+        let mut walk = Replay::new(io, bucket_id, settings, &state, ReplayMode::Repair, unreadable);
+        let candidates = list_segments(io, bucket_id, settings, unreadable).await?;
+        walk.run(candidates, state.first_segment).await?;
+        if !walk.discard_empty_segment(&mut state).await? {
+            break walk;
+        }
+    };
     if walk.active.is_none() {
         walk.create_first_segment(&state).await?;
     }
@@ -285,6 +290,28 @@ pub(super) async fn list_segments(
 }
 
 impl Replay<'_> {
+    /// Erases the header of the last segment if a crash or a repair has left it without frames, and returns whether it
+    /// did. The log must then be replayed again. The next entry may fit into the previous segment, where a node that
+    /// joins later would put it. A replica's writer moves such a boundary itself, unless that segment is sealed.
+    async fn discard_empty_segment(&self, state: &mut PersistentState) -> Result<bool, DiskError> {
+        let Some((active, file)) = &self.active else { return Ok(false) };
+        let (number, end) = (active.header().number, active.end());
+        let is_empty = end.end_offset == FIRST_FRAME_OFFSET && number > state.first_segment;
+        let follows_sealed = self.sealed.last().is_some_and(|it| it.file.number + 1 == number);
+        let may_discard = self.tail.is_none() || (follows_sealed && state.is_sole_member());
+        if !is_empty || !may_discard || self.corruption.is_some() {
+            return Ok(false);
+        }
+        self.io.mark(site!("recovery.empty_segment_discarded"));
+        // The header may be the only evidence that the entries before it were durable.
+        let mut slots = StateFile::open(self.io, &self.dir, state.clone()).await?;
+        slots.save(|it| it.durable_commit = it.durable_commit.max(end.next_index - 1)).await?;
+        state.clone_from(slots.current());
+        file.zero_range(0, FIRST_FRAME_OFFSET).await?;
+        file.sync_data().await?;
+        Ok(true)
+    }
+
     /// Creates the first segment of an empty bucket. A bucket whose log ends in corruption gets no writable segment.
     async fn create_first_segment(&mut self, state: &PersistentState) -> Result<(), OpenError> {
         let header = self.settings.manifest.first_header(self.bucket_id);

@@ -377,19 +377,10 @@ impl ReplicaWriter {
         let header = segment.header;
         if header.number != self.writer.log.active.header().number {
             self.io.mark(site!("replica.cut_across_segments"));
-            let space = loop {
-                match self.writer.log.space.rewind_to(header.number).await {
-                    Ok(space) => break space.ok_or(WriteFailure::Poisoned)?,
-                    Err(error) => self.writer.wait_before_retry(error).await?,
-                }
-            };
-            self.writer.log.file = space.file().clone();
             self.segment = segment;
-            self.writer.log.has_header = true;
         }
-        self.writer.log.active = ActiveSegment::resume(header, end);
+        self.writer.rewind_to(ActiveSegment::resume(header, end)).await?;
         self.shared.lock().end = self.writer.log.active;
-        self.writer.log.space.set_end(end.end_offset);
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 )]
 
 use std::path::Path;
+use std::time::Duration;
 
 use sierradb::{
     AppendError, Database, DatabaseOptions, ReadRange, Soundness, StreamId, Transaction,
@@ -15,7 +16,7 @@ use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io, OpenOptions};
 use uuid::Uuid;
 
-use crate::support::{DIR, boot_and_open, one_event, segment, small_options};
+use crate::support::{DIR, boot_and_open, one_event, segment, small_options, verify_dir};
 
 fn options() -> DatabaseOptions {
     DatabaseOptions { segment_size_bytes: 128 << 10, ..small_options() }
@@ -139,6 +140,80 @@ fn events_recovered_after_a_failed_sync_of_a_reopened_segment_survive_power_loss
             db.close().await;
         });
     }
+}
+
+/// Returns whether the segment has a header.
+fn has_begun(host: &SimHost, number: u64) -> bool {
+    host.current_image(segment(number)).is_some_and(|bytes| bytes.iter().any(|it| *it != 0))
+}
+
+/// Fills the first segment, and leaves only the header of the second, as a power loss can. Returns the number of
+/// remaining events.
+async fn lose_first_frame(host: &SimHost) -> u64 {
+    let (_, db) = open(host).await;
+    let mut stored = 0;
+    while !has_begun(host, 2) {
+        stored += 1;
+        let event = one_event(Uuid::from_u128(1), stored, ROOM_LEFT_PAYLOAD_BYTES);
+        db.append_events(event).await.unwrap();
+    }
+    host.kill();
+    host.remove_file(segment(2).with_extension("ckp"));
+    assert!(host.truncate_file(segment(2), 4096));
+    stored - 1
+}
+
+#[test]
+fn shorter_entry_goes_into_the_previous_segment_after_a_crash_left_only_a_header() {
+    run(1, |host| async move {
+        let stored = lose_first_frame(&host).await;
+        let (_, db) = open(&host).await;
+        db.append_events(one_event(Uuid::from_u128(1), 1_000, 10)).await.unwrap();
+        assert!(!has_begun(&host, 2), "a node that joins would begin it at another entry");
+        append(&db, 1_000..1_010).await;
+        host.power_loss();
+        let (io, db) = open(&host).await;
+        assert_eq!(count(&db).await, usize::try_from(stored).unwrap() + 11);
+        db.close().await;
+        assert_eq!(verify_dir(&io, DIR).await.soundness, Soundness::Sound);
+    });
+}
+
+#[test]
+fn entries_before_a_discarded_header_still_count_as_durable() {
+    run(1, |host| async move {
+        lose_first_frame(&host).await;
+        let _ = open(&host).await;
+        host.kill();
+        host.remove_file(segment(1).with_extension("ckp"));
+        let end = host.current_image(segment(1)).unwrap().iter().rposition(|it| *it != 0).unwrap();
+        assert!(host.truncate_file(segment(1), u64::try_from(end).unwrap() - 600));
+        let _ = open(&host).await;
+        assert_eq!(host.mark_hits("recovery.damage"), 1, "it is not a torn write");
+    });
+}
+
+#[test]
+fn shorter_entry_goes_into_the_previous_segment_after_a_full_disk_refused_a_longer_one() {
+    run(1, |host| async move {
+        let options = DatabaseOptions { min_free_bytes: 0, ..options() };
+        let (io, db) = boot_and_open(&host, options).await;
+        append(&db, 0..70).await;
+        host.inject(Fault::Fill { free_bytes: 8192 });
+        append(&db, 70..90).await;
+        let key = Uuid::from_u128(1);
+        let refused = db.append_events(one_event(key, 1_000, 31 << 10)).await.unwrap_err();
+        assert_eq!(host.mark_hits("segment.roll"), 1, "{refused}");
+        host.inject(Fault::Free);
+        io.sleep(Duration::from_secs(10)).await;
+        db.append_events(one_event(key, 1_001, 10)).await.unwrap();
+        assert!(!has_begun(&host, 2), "a node that joins would begin it at another entry");
+        db.append_events(one_event(key, 1_002, 31 << 10)).await.unwrap();
+        assert!(has_begun(&host, 2));
+        assert_eq!(count(&db).await, 92);
+        db.close().await;
+        assert_eq!(verify_dir(&io, DIR).await.soundness, Soundness::Sound);
+    });
 }
 
 /// Simulates a seal that was killed halfway: truncates a segment without a sync, and removes its index file.
