@@ -74,6 +74,9 @@ pub(super) async fn destroy_disk(
     if is_only_founder {
         operator.await_convergence().await?;
     }
+    if names::may_be_unrecorded(operator, fleet.member(node.into())).await? {
+        return Ok(()); // it has no replicas yet, and would join as another node; see `abort_join`
+    }
     let Some((victim, number)) = stop_victim(operator, node).await? else { return Ok(()) };
     let (machine, voters) = (fleet.machine(victim), names::voters(operator)?);
     if let Some(spare) = fleet.with_status(MemberStatus::Spare).pop().filter(|_| old_disk_returns) {

@@ -5,8 +5,8 @@ use sierradb_protocol::Value;
 
 use super::addresses::EMPTY_RUN_MS;
 use super::directory_copies::{DiskFiles, install_files};
-use super::joins;
 use super::operator::{Operator, RETRY_MS};
+use super::{joins, replies};
 use crate::disks::DurableView;
 use crate::lane::everything::fleet::{MemberStatus, StartMode, StopMode};
 use crate::oracle::members::machine_of;
@@ -35,6 +35,21 @@ pub(super) fn assign_names(spec: &mut RunSpec) {
 
 pub(super) async fn is_caught_up(operator: &Operator<'_>, machine: usize) -> bool {
     http_get(operator.env, machine, "/caught-up").await.is_some_and(|it| it.status() == "200")
+}
+
+/// Returns whether a machine has joined so recently that the cluster may not have recorded its name.
+pub(super) async fn may_be_unrecorded(
+    operator: &mut Operator<'_>,
+    machine: usize,
+) -> CheckResult<bool> {
+    let fleet = operator.env.fleet();
+    if !fleet.spec.has_names() || fleet.founders.borrow().contains(&machine) {
+        return Ok(false);
+    }
+    let number = operator.node_number(machine).await?;
+    let Some(mut link) = operator.env.connect(machine).await else { return Ok(true) };
+    let nodes = replies::fetch_nodes(&mut link).await.unwrap_or_default();
+    Ok(nodes.get(&number).is_none_or(|row| row.state == "joining"))
 }
 
 /// Returns the voters of each bucket.
