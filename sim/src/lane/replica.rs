@@ -473,11 +473,16 @@ async fn run_fault_schedule<I: ClusterHooks>(
         global_sleep(Duration::from_millis(SETTLE_MS.1)).await;
     }
     hours.rest.cancel();
+    let seal_waits = || -> u64 {
+        stage.nodes.iter().map(|it| it.host.mark_hits("segment.roll_waits_for_seal")).sum()
+    };
+    let seal_waits_before = seal_waits();
     sleep_until(world, spec.faults_ms + spec.quiet_ms + late_ms).await;
-    if Knobs::current() == Knobs::Usual {
+    if Knobs::current() == Knobs::Usual && seal_waits() == seal_waits_before {
         return;
     }
-    // With lowered limits, clients can write as fast as a replica catches up, so its whole backlog may remain.
+    // With lowered limits, or a disk that cannot seal small segments any faster, clients can write as fast as a replica
+    // catches up, so its whole backlog may remain.
     let is_recent = |at: Duration| world.sim_time() < at + CATCH_UP_PAUSE;
     while stage.insight.last_commit().is_some_and(is_recent) && late_ms < SETTLE_MS.0 {
         late_ms += SETTLE_MS.1;
