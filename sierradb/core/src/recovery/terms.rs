@@ -138,8 +138,14 @@ impl ReplicaLog {
             let header = header.map_err(|error| segment_set.read_error(file, 0, &error))?;
             spans.push(TermSegment { header, file: file.raw.clone(), sealed: sealed.clone() });
         }
-        match find_term_starts(&spans, start.last).await.map_err(disk)? {
-            Ok(terms) => Ok(terms),
+        // These files end with the committed entries. The later ones are in memory, and may be in further segments.
+        let last = self.entry_before_tail().unwrap_or(start.last);
+        match find_term_starts(&spans, last).await.map_err(disk)? {
+            Ok(mut terms) => {
+                terms.extend(start.open.iter().map(|it| (it.index, it.term)));
+                terms.dedup_by_key(|(_, term)| *term);
+                Ok(terms)
+            }
             Err(UnreadableHeader { segment, bad: BadFrame { offset, .. } }) => {
                 let (bucket_id, cause) = (self.bucket_id(), "unreadable log entry term".to_owned());
                 segment_set.record_corruption(segment, offset, &cause);

@@ -103,6 +103,12 @@ impl ReplicaLog {
         after(last.index, last.term, last.header_crc)
     }
 
+    /// Returns the index and term of the last committed entry, if uncommitted ones follow it.
+    pub(crate) fn entry_before_tail(&self) -> Option<(u64, u64)> {
+        let first = self.shared.lock().tail.runs().find_map(|run| run.frames.first().copied())?;
+        Some((first.header.index - 1, first.term_before))
+    }
+
     /// Returns the numbers of the segments that hold committed entries, ascending.
     pub fn segments(&self) -> Vec<u64> {
         let segments = self.shared.bucket.segment_set.read();

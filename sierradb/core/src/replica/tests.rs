@@ -576,6 +576,34 @@ fn term_boundaries_are_recovered_despite_corrupt_entries() {
 }
 
 #[test]
+fn term_boundaries_are_found_again_if_the_last_segment_has_only_uncommitted_entries() {
+    simulated(async |host| {
+        let io = host.boot();
+        let (database, log) = open(&io, 1).await;
+        log.lead(2);
+        let mut entries = planned(&io, &database, &log, &[1, 2, 3, 4, 5, 6, 7, 8]);
+        for (entry, term) in entries.iter_mut().zip([2, 2, 5, 5, 5, 5, 5, 7]) {
+            entry.term = term;
+        }
+        store(&log, Order { ticket: 1, entries: entries.clone(), ..Order::default() }).await;
+        log.commit(6);
+        database.close().await;
+        drop((database, log));
+        let path = format!("{DIR}/buckets/00000/0000000001.seg");
+        assert!(host.flip_bit(&path, 4096 + entries[0].stored_len() + 20, 3));
+
+        let (_database, log) = open(&host.boot(), 1).await;
+        let start = log.take_start().unwrap();
+        assert_eq!((log.segments(), log.write_position().header().number), (vec![1], 2));
+        assert!(log.terms(&start).await.is_err());
+        let mut mender = log.damaged().await;
+        assert_eq!(mender.next().await.unwrap(), Some(3));
+        mender.write(&entries[1]).await.unwrap();
+        assert_eq!(log.terms(&start).await.unwrap(), [(1, 1), (2, 2), (4, 5), (9, 7)]);
+    });
+}
+
+#[test]
 fn directory_cannot_be_opened_as_another_replica_or_a_single_node() {
     simulated(async |host| {
         let (database, _) = open(&host.boot(), 1).await;
