@@ -40,7 +40,6 @@ use crate::directory::data_dir::{self, bucket_dir, holding_lock};
 use crate::directory::log_ends::{self, LogEnds};
 use crate::directory::manifest::{Manifest, raise_transaction_limit};
 use crate::directory::reserve::Reserve;
-use crate::index::lookup::corruption_file;
 use crate::maintain::{
     IndexManager, LogStatusFiles, Maintenance, MaintenanceSignals, Scrub, SpaceMonitor,
     run_compaction, run_redaction,
@@ -485,8 +484,8 @@ async fn lock_and_recover(
         outcomes.push(bucket.await.unwrap_or(Err(OpenError::Interrupted)));
     }
     let recovered = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
-    for RecoveredBucket { segment_set, log, .. } in &recovered {
-        segment_set.restore_corruptions(corruption_file::load(&io, &log.dir).await);
+    for bucket in &recovered {
+        bucket.restore_corruptions(&io).await?;
     }
     Ok(RecoveredStore { lock, max_transaction_bytes, recovery: shared, recovered })
 }

@@ -39,7 +39,9 @@ const FIXED: [(u64, &str); 10] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 6] = [
+const FIXED_REPLICAS: [(u64, &str); 8] = [
+    (0x8073_d6ca, "a kill left the last byte of a repair unsynced, and the replica ran with it"),
+    (0x8073_d77c, "the search for terms took uncommitted entries in a later segment for corrupt"),
     (0x2b99_f873, "a check expected reads to find corruption in a leader's empty entry"),
     (0x89, "the answer to an earlier life of a node was taken for that to another append"),
     (0x5, "a damaged replica was to cut what it knew to be committed, and no longer had"),

@@ -14,11 +14,11 @@
 //! - A crash during recovery leads to the same log. Recovery only rewrites bytes that it has verified, sets file
 //!   lengths, and writes index files, the state file and copies of discarded bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, Fut, Io, OpenOptions, mutant, site};
 use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
@@ -41,7 +41,7 @@ use crate::directory::state_file::{
     FLAG_QUARANTINED, FLAG_REPAIRING, LoadedState, PersistentState, StateFile,
 };
 use crate::index::lookup::sources::SealedSegments;
-use crate::index::lookup::{CorruptLocation, LiveSegment, SegmentSet, Segments};
+use crate::index::lookup::{CorruptLocation, LiveSegment, SegmentSet, Segments, corruption_file};
 use crate::index::memory::recent_frames::RecentFrames;
 use crate::index::removed::Removals;
 use crate::index::removed::file::REMOVALS_NAME;
@@ -104,6 +104,27 @@ pub(crate) struct RecoveredBucket {
     pub(crate) log: OpenLog,
     /// The replication state, if the bucket is in a cluster.
     pub(crate) replica: Option<RecoveredReplica>,
+}
+
+impl RecoveredBucket {
+    /// Restores the corrupt locations that were saved before the restart. A replica also syncs their segments, because a
+    /// killed process may have written a repair without syncing it.
+    ///
+    /// # Errors
+    /// Fails if such a segment cannot be synced.
+    pub(crate) async fn restore_corruptions(&self, io: &Io) -> Result<(), DiskError> {
+        let places = corruption_file::load(io, &self.log.dir).await;
+        let segments: BTreeSet<u64> = places.iter().map(|it| it.segment).collect();
+        for number in segments.into_iter().filter(|_| self.replica.is_some()) {
+            let path = self.log.dir.join(SegmentFile::Log.name(number));
+            match io.disk().open(&path, OpenOptions::WRITE).await {
+                Err(error) if error.kind == DiskErrorKind::NotFound => {}
+                file => file?.sync_data().await?,
+            }
+        }
+        self.segment_set.restore_corruptions(places);
+        Ok(())
+    }
 }
 
 /// The additional recovered state that Raft needs.

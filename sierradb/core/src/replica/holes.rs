@@ -22,11 +22,13 @@ use sierradb_io::{DiskError, File, OpenOptions, site};
 use super::ReplicaLog;
 use super::entry::decode_members;
 use super::hole_proof::{EntrySource, LocalSegment, Patch, READ_AHEAD_BYTES, prove_filling};
+use crate::base::stats::DamagedPlace;
 use crate::cache::cached_file::read;
 use crate::checkpoint::file::load_checkpoint;
 use crate::directory::corrupt_copies::save_copy;
 use crate::directory::overwrite::open_view;
 use crate::directory::state_file::{LoadedState, StateFile};
+use crate::index::lookup::corruption_file;
 use crate::segment::compacted::expand;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::frame::{self, Frame};
@@ -69,11 +71,33 @@ impl ReplicaLog {
             }
             position = filling.end;
         }
-        let is_repaired = !withheld.is_empty();
+        if withheld.is_empty() {
+            return Ok(false);
+        }
+        self.list_unfinished(&withheld).await;
         for magic in withheld {
             self.write_patch(magic).await?;
         }
-        Ok(is_repaired)
+        self.list_unfinished(&[]).await;
+        Ok(true)
+    }
+
+    /// Saves the positions of `magics` with the known corrupt ones. After a kill, a magic may be valid only in the page
+    /// cache, and startup syncs the listed segments. A disk without room for the list must not prevent the repair.
+    async fn list_unfinished(&self, magics: &[Patch]) {
+        let bucket = &self.shared.bucket;
+        let mut places = bucket.segment_set.corruptions.locations();
+        for &Patch { segment, offset, .. } in magics {
+            if places.iter().all(|it| it.segment != segment) {
+                let cause = "a repair was interrupted".to_owned();
+                places.insert(0, DamagedPlace { segment, offset, cause });
+            }
+        }
+        if let Err(error) =
+            corruption_file::store(&bucket.io, &self.shared.files.dir, &places).await
+        {
+            tracing::warn!(bucket = bucket.id, %error, "failed to save the list of corrupt ranges; the repair continues. Check the disk");
+        }
     }
 
     /// Returns the segment and offset of each header against which recovery verifies the checkpoint or the index file

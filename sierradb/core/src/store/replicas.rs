@@ -12,7 +12,6 @@ use crate::base::error::OpenError;
 use crate::directory::data_dir::{REMOVED_NAME, bucket_dir};
 use crate::directory::log_ends::list_dir;
 use crate::directory::state_file::{LoadedState, PersistentState, STATE_NAME, StateFile};
-use crate::index::lookup::corruption_file;
 use crate::recovery;
 use crate::recovery::open::RecoveredBucket;
 use crate::replica::{Membership, ReplicaLog};
@@ -60,8 +59,7 @@ impl Store {
         settings.ends = self.notes.saved_ends().await;
         let work = async move {
             let recovered = recovery::open::recover(&io, bucket_id, &settings).await?;
-            let known = corruption_file::load(&io, &recovered.log.dir).await;
-            recovered.segment_set.restore_corruptions(known);
+            recovered.restore_corruptions(&io).await?;
             drop(held);
             Ok(recovered)
         };

@@ -203,6 +203,29 @@ fn a_checkpoint_does_not_hide_an_interrupted_repair() {
 }
 
 #[test]
+fn a_repair_that_a_kill_has_interrupted_is_durable_once_the_log_counts_as_sound() {
+    let is_finished = |operation: u64| {
+        run(operation, |host| async move {
+            let mut copies = Copies(vec![fill(&host).await]);
+            let whole = host.durable_image(path(2)).unwrap();
+            assert!(host.flip_bit(path(2), 20, 3));
+            let (database, log) = open(&host.boot()).await;
+            host.crash_at(CrashPoint::Completion(operation), CrashKind::Kill);
+            let is_finished = host.until_crash(log.repair_holes(&mut copies)).await.is_some();
+            host.clear_faults();
+            host.kill();
+            drop((database, log));
+            let (_database, log) = open(&host.boot()).await;
+            let is_sound = log.take_start().unwrap().standing == Standing::Sound;
+            let is_durable = host.durable_image(path(2)).unwrap() == whole;
+            assert!(is_durable || !is_sound, "operation {operation}");
+            is_finished
+        })
+    };
+    assert!((1..1_000).position(is_finished) > Some(10));
+}
+
+#[test]
 fn entries_of_another_leader_are_not_used() {
     run(1, |host| async move {
         let entries = fill(&host).await;
