@@ -241,7 +241,7 @@ impl Client<'_> {
     }
 
     /// Returns the result of [`Self::expected_scan`], cut to the reply's length if the page may have ended early: at bit
-    /// rot, or because a node with a slow disk has run out of time for a forwarded read.
+    /// rot or a disk error, or because a node with a slow disk has run out of time for a forwarded read.
     fn expected_page(
         &self,
         source: &Source,
@@ -252,8 +252,11 @@ impl Client<'_> {
     ) -> (Vec<u64>, bool) {
         let (mut positions, is_cut) = self.expected_scan(source, scan, end);
         let mut machines = self.env.fleet().machines.iter();
-        let may_end_early =
-            machines.any(|it| it.has_bit_rot.get() || it.host.mark_hits("read.cut_by_time") > 0);
+        let may_end_early = machines.any(|it| {
+            it.has_bit_rot.get()
+                || it.host.fault_counts().contains_key("eio")
+                || it.host.mark_hits("read.cut_by_time") > 0
+        });
         if may_end_early && has_more && (1..positions.len()).contains(&len) {
             positions.truncate(len);
             return (positions, true);
