@@ -311,7 +311,7 @@ pub(super) async fn list_segments(
 }
 
 impl Replay<'_> {
-    /// Erases the header of the last segment if a crash or a repair has left it without frames, and returns whether it
+    /// Empties the file of the last segment if a crash or a repair has left it without frames, and returns whether it
     /// did. The log must then be replayed again. The next entry may fit into the previous segment, where a node that
     /// joins later would put it. A replica's writer moves such a boundary itself, unless that segment is sealed.
     async fn discard_empty_segment(&self, state: &mut PersistentState) -> Result<bool, DiskError> {
@@ -328,7 +328,7 @@ impl Replay<'_> {
         let mut slots = StateFile::open(self.io, &self.dir, state.clone()).await?;
         slots.save(|it| it.durable_commit = it.durable_commit.max(end.next_index - 1)).await?;
         state.clone_from(slots.current());
-        file.zero_range(0, FIRST_FRAME_OFFSET).await?;
+        file.set_len(0).await?; // zeros could be lost in a failed sync
         file.sync_data().await?;
         Ok(true)
     }

@@ -12,7 +12,7 @@ use sierradb::{
     AppendError, Database, DatabaseOptions, ReadRange, Soundness, StreamId, Transaction,
     VerifyOptions, verify,
 };
-use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
+use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io, OpenOptions};
 use uuid::Uuid;
 
@@ -177,6 +177,27 @@ fn shorter_entry_goes_into_the_previous_segment_after_a_crash_left_only_a_header
         db.close().await;
         assert_eq!(verify_dir(&io, DIR).await.soundness, Soundness::Sound);
     });
+}
+
+#[test]
+fn a_discarded_header_does_not_return_after_an_interrupted_startup() {
+    let is_finished = |operation: u64| {
+        run(operation, |host| async move {
+            let stored = usize::try_from(lose_first_frame(&host).await).unwrap();
+            let io = host.boot();
+            host.crash_at(CrashPoint::Completion(operation), CrashKind::Kill);
+            let opening = Database::open_with(io, Path::new(DIR), options());
+            let is_finished = host.until_crash(opening).await.is_some();
+            host.clear_faults();
+            host.kill();
+            let (_, db) = open(&host).await;
+            let is_empty = host.durable_image(segment(2)).unwrap().iter().all(|it| *it == 0);
+            assert!(is_empty, "operation {operation}");
+            assert_eq!(count(&db).await, stored);
+            is_finished
+        })
+    };
+    assert!((1..1_000).position(is_finished) > Some(10));
 }
 
 #[test]

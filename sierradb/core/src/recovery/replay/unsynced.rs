@@ -108,7 +108,7 @@ impl Replay<'_> {
         &self,
         later: &[FoundSegment],
     ) -> Result<(), OpenError> {
-        for candidate in later.iter().filter(|it| it.len > 0 && self.mode == ReplayMode::Repair) {
+        for candidate in later.iter().filter(|_| self.mode == ReplayMode::Repair) {
             candidate.file.set_len(0).await?;
             candidate.file.sync_data().await?;
         }
