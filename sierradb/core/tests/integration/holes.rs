@@ -141,18 +141,23 @@ fn a_flipped_bit_anywhere_in_the_last_entry_is_repaired() {
     }
 }
 
+/// Commits the entries up to `index`, and lets the store write its indexes.
+async fn commit(host: &SimHost, index: u64) {
+    let io = host.boot();
+    let (database, log) = open(&io).await;
+    log.commit(index);
+    io.sleep(Duration::from_secs(10)).await;
+    database.close().await;
+    host.kill();
+}
+
 /// Cuts the power at each step of the repair of what `corrupt` does, and asserts that the next startup finishes it.
 fn assert_survives_power_loss(committed: Option<u64>, corrupt: fn(&SimHost)) {
     let is_finished = |operation: u64| {
         run(operation, |host| async move {
             let mut copies = Copies(vec![fill(&host).await]);
             if let Some(index) = committed {
-                let io = host.boot();
-                let (database, log) = open(&io).await;
-                log.commit(index);
-                io.sleep(Duration::from_secs(10)).await; // lets the store write its indexes
-                database.close().await;
-                host.kill();
+                commit(&host, index).await;
             }
             let images = || [1, 2, 3].map(|it| host.durable_image(path(it)).unwrap());
             let before = images();
@@ -207,6 +212,7 @@ fn a_repair_that_a_kill_has_interrupted_is_durable_once_the_log_counts_as_sound(
     let is_finished = |operation: u64| {
         run(operation, |host| async move {
             let mut copies = Copies(vec![fill(&host).await]);
+            commit(&host, LAST).await; // startup trusts a sealed segment, and does not rewrite it
             let whole = host.durable_image(path(2)).unwrap();
             assert!(host.flip_bit(path(2), 20, 3));
             let (database, log) = open(&host.boot()).await;
