@@ -471,11 +471,11 @@ impl<'a> Replay<'a> {
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
             ?verdict, nature = ?tail_scan.nature, "classified the end of the log"
         );
-        if mutant!(self.io, cut_any_bad_tail)
-            && !matches!(tail_scan.nature, TailKind::Zeros)
-            && matches!(verdict, TailVerdict::CorruptTail | TailVerdict::CorruptMiddle { .. })
-        {
-            return Ok((TailVerdict::Torn, tail_scan.nonzero_end));
+        if matches!(verdict, TailVerdict::CorruptTail | TailVerdict::CorruptMiddle { .. }) {
+            if mutant!(self.io, cut_any_bad_tail) && tail_scan.nature != TailKind::Zeros {
+                return Ok((TailVerdict::Torn, tail_scan.nonzero_end));
+            }
+            self.check_still_invalid(candidate, &tail_scan).await?;
         }
         if verdict == TailVerdict::CleanEnd {
             self.truncate_unreadable(candidate, &tail_scan).await?;

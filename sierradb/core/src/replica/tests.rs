@@ -16,6 +16,7 @@ use crate::{AppendError, Arrival, Database, DatabaseOptions, NewEvent, ReadRange
 mod changes;
 mod divergence;
 mod erased;
+mod failed_sync;
 mod pages;
 mod reserve;
 mod seal;

@@ -13,13 +13,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, mutant, site};
 
 use super::{Replay, ReplayMode};
 use crate::base::error::OpenError;
 use crate::base::knobs::UNPROVEN_IN_MEMORY_BYTES;
 use crate::recovery::found_segments::FoundSegment;
-use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
+use crate::recovery::tail_scan::{TailKind, TailScan};
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile};
+use crate::segment::reader::{read_frame, read_segment_header};
+use crate::segment::tolerant_read::OnUnreadable;
 
 /// The trailing frames of a segment that are not known to have been synced.
 pub(super) struct UnsyncedFrames {
@@ -100,6 +103,36 @@ impl Replay<'_> {
         unproven.write().await?;
         unproven.file.sync_data().await?;
         Ok(())
+    }
+
+    /// Checks that the position where the replay stopped has not become valid since. After a failed sync of a
+    /// truncation, a first read may return zeros from the page cache, and a second one the old log from the device.
+    ///
+    /// # Errors
+    /// Fails with a read error if it has, so that recovery starts over. The last attempt does not check.
+    pub(super) async fn check_still_invalid(
+        &self,
+        candidate: &FoundSegment,
+        found: &TailScan,
+    ) -> Result<(), DiskError> {
+        if self.unreadable == OnUnreadable::Corrupt {
+            return Ok(());
+        }
+        let (file, offset) = (candidate.scanned.as_ref(), found.expected.end_offset);
+        let is_valid = match (&candidate.header, found.nature) {
+            (Err(_), TailKind::SegmentHeader(_)) => read_segment_header(file).await.is_ok(),
+            (Ok(header), TailKind::Link) => read_frame(file, offset).await.is_ok_and(|frame| {
+                let mut position = ActiveSegment::resume(*header, found.expected);
+                position.try_advance(&frame.header, offset).is_ok()
+            }),
+            _ => false,
+        };
+        if !is_valid {
+            return Ok(());
+        }
+        let path = self.dir.join(SegmentFile::Log.name(candidate.number));
+        let (op, kind) = (DiskOp::Read, DiskErrorKind::Io);
+        Err(DiskError { op, path, offset: Some(offset), kind, errno: None })
     }
 
     /// Truncates the all-zero files after the end of the log. If an earlier truncation never reached the disk, their
