@@ -47,12 +47,23 @@ fn read_ordered(addr: SocketAddr) -> Vec<Ordered> {
     }
 }
 
+/// Returns the time of the last event at the first moment that the directory `backup` offers to restore.
+fn first_restorable_ms(dir: &Path) -> u64 {
+    let checked = run(dir, "backup backup --check").exits(0).stdout;
+    let (_, range) = checked.split_once("any moment from ").unwrap();
+    let (first, _) = range.split_once(' ').unwrap();
+    run(dir, &format!("restore backup first/data --at {first}")).exits(0);
+    let server = Process::start(&dir.join("first"), &SIZES);
+    read_ordered(server.addr).last().map_or(0, Ordered::time_ms)
+}
+
 /// Restores `count` random times and positions of `all` from the directory `backup`, a third of them with more buckets.
 /// Each result must be that prefix, apart from events that were trimmed later.
 fn restores_prefixes(dir: &Path, all: &[Ordered], count: u64) {
-    let mut random = Prng::new(count);
+    let (mut random, first_ms) = (Prng::new(count), first_restorable_ms(dir));
+    let restorable = &all[all.partition_point(|it| it.time_ms() <= first_ms)..];
     for number in 0..count {
-        let event = random.pick(all).unwrap();
+        let event = random.pick(restorable).unwrap();
         let (at, last) = match number % 2 {
             0 => (
                 event.position.clone(),

@@ -38,7 +38,9 @@ async fn write_history(client: &mut SimClient, draws: &mut Prng, appends: usize)
         let stream = format!("s{}", draws.between(1, STREAMS));
         let mut line = "EWRITE *".to_owned();
         for _ in 0..if draws.chance(1, 5) { draws.between(2, 6) } else { 1 } {
-            let len = if draws.chance(1, 300) { 20_000 } else { draws.between(1, 900) };
+            // Two large events would exceed the limit of a transaction.
+            let is_large = draws.chance(1, 300) && line.len() < 20_000;
+            let len = if is_large { 20_000 } else { draws.between(1, 900) };
             let payload = "x".repeat(len.try_into().unwrap());
             line += &format!(" EVENT {stream} E TAG t PAYLOAD {payload}");
         }
