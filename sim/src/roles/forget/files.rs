@@ -63,7 +63,10 @@ impl ErasureSearch {
     pub(super) fn search_new_replicas(&mut self, env: &ActorEnv) -> CheckResult {
         for ((number, bucket), reader) in &mut self.new_logs {
             let (machine, words) = (env.fleet().machine(*number), env.ctx.purged.borrow());
-            if !matches!(machine.status.get(), MemberStatus::Changing | MemberStatus::Member) {
+            let is_in_use =
+                matches!(machine.status.get(), MemberStatus::Changing | MemberStatus::Member);
+            // No erasure reaches the old disk of a removed node, which must delete its replicas before it rejoins.
+            if !is_in_use || machine.may_rejoin.get() {
                 continue;
             }
             let image = DurableFiles::new(&machine.host, DIR, *bucket);
