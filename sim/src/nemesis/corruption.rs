@@ -7,6 +7,7 @@
 //! - A single server is hit only in the events of sealed segments, which its startup does not read. The bytes are put
 //!   back when the faults end, and the final checks then show whether a background job has lost or spread anything.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,9 @@ use sierradb_io::sim::SimHost;
 
 use super::act::{Act, DiskFailure, ScheduledAct};
 use crate::disks::DIR;
+use crate::history::SeenEvent;
 use crate::oracle::quorum::DurableFiles;
+use crate::oracle::removals::{self, Effect};
 use crate::reader::{LogReader, StoredFrame, compacted, segment_name};
 use crate::roles::pick;
 
@@ -154,11 +157,19 @@ impl Corruption {
                 &mut committed,
             );
         }
+        let notes = frames.iter().filter(|it| it.1.is_note).flat_map(|it| &it.1.events);
+        let erasures = notes.filter_map(removals::parse).filter(|it| it.effect == Effect::Erase);
+        let erased: BTreeSet<_> = erasures.flat_map(|it| it.targets).collect();
+        let is_due =
+            |it: &SeenEvent| !it.is_erased && erased.contains(&(it.partition, it.sequence));
         frames.retain(|(index, frame)| {
             let path = self.path(frame.segment);
-            // Corruption cannot be undone in a frame that is about to be redacted.
-            let is_at_rest =
-                || exists(path.with_extension("idx")) && !exists(path.with_file_name("redaction"));
+            // Corruption cannot be undone in a frame that a redaction may have read, and is about to overwrite.
+            let is_at_rest = || {
+                exists(path.with_extension("idx"))
+                    && !exists(path.with_file_name("redaction"))
+                    && !frame.events.iter().any(is_due)
+            };
             *index < u64::from_le_bytes(committed)
                 && (machines.len() > 1 || !self.is_header && !frame.is_note && is_at_rest())
         });
