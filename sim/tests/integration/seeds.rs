@@ -53,7 +53,8 @@ const FIXED_REPLICAS: [(u64, &str); 8] = [
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 13] = [
+const FIXED_SERVERS: [(u64, &str); 14] = [
+    (0x494c_2fbf, "the model did not expect `recover` to complete a torn frame from another copy"),
     (0x474c_30c9, "the simulator corrupted a frame that a redaction had already read"),
     (0xbdc7_157a, "a single server kept an empty segment, which a joining node began later"),
     (0xa4b6_d3e1, "the model expected a recovered directory without entries to begin alone"),

@@ -110,6 +110,17 @@ impl RecoveryModel {
         Ok(())
     }
 
+    /// Returns whether `log` continues after the end of `replica` with another directory's frame. The repair of a
+    /// corrupt log also completes a torn frame at its end, if the checksums prove the copy.
+    fn continues_with_copy(&self, log: &Log, replica: &Replica) -> bool {
+        let next = log.frames.iter().find(|it| it.index == replica.log.last_index() + 1);
+        next.filter(|_| self.corrupt_frame_in(log.bucket).is_some()).is_some_and(|next| {
+            let mut copies =
+                self.replicas_of(log.bucket).filter_map(|it| frame_at(it.1, next.index));
+            copies.any(|copy| copy.header_crc == next.header_crc)
+        })
+    }
+
     /// Checks that each bucket recovered without loss has the same entries as the source log named in the report.
     pub(super) fn check_logs(&self, result: &Directory, report: &Report) -> CheckResult {
         for (bucket, salvage) in (0..).zip(&report.plan) {
@@ -124,7 +135,10 @@ impl RecoveryModel {
             ensure_eq("recover/last-entry", (bucket, log.last_index()), (bucket, salvage.last))?;
             for (nth, replica) in self.replicas_of(bucket) {
                 let is_source = salvage.source == Some(directory_path(nth).into());
-                let last = if is_source { salvage.last } else { replica.committed };
+                let mut last = if is_source { salvage.last } else { replica.committed };
+                if self.continues_with_copy(&log, replica) {
+                    last = last.min(replica.log.last_index());
+                }
                 let expected = entries(&replica.log, last);
                 ensure_items_eq("recover/entries", &entries(&log, last), &expected)?;
                 let kept =
