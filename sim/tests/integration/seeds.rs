@@ -51,6 +51,10 @@ const FIXED_REPLICAS: [(u64, &str); 8] = [
     (0x525d_96d3, "startup rewrote the frames of a full segment, and never synced them"),
 ];
 
+/// Regression seeds for the membership simulation (`Lane::Members`), each with the bug that it exposed.
+const FIXED_MEMBERS: [(u64, &str); 1] =
+    [(0x9789_c716, "a sole voter led a term before its vote was durable, and then lost power")];
+
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
 const FIXED_SERVERS: [(u64, &str); 14] = [
@@ -134,10 +138,11 @@ fn search(lane: Lane, long: u64) -> Option<Summary> {
 fn regression_seeds_pass() {
     let of_disks = FIXED.map(|(seed, bug)| (Lane::Disk, seed, bug));
     let of_replicas = FIXED_REPLICAS.map(|(seed, bug)| (Lane::Replica, seed, bug));
+    let of_members = FIXED_MEMBERS.map(|(seed, bug)| (Lane::Members, seed, bug));
     let of_servers = FIXED_SERVERS.map(|(seed, bug)| (Lane::Everything, seed, bug));
     // Full servers are too slow for the short mode, which is not optimised.
     let of_servers = search_size(&[][..], &of_servers);
-    for (lane, seed, bug) in [&of_disks[..], &of_replicas, of_servers].concat() {
+    for (lane, seed, bug) in [&of_disks[..], &of_replicas, &of_members, of_servers].concat() {
         let campaign = Campaign::new(lane, seed, seed + 1);
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));

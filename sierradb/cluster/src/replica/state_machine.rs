@@ -14,6 +14,8 @@
 //! 4. A leader starts to plan appends only after it has applied its whole log, including the first entry of its own
 //!    term. By then, every entry of an earlier leader is either committed or gone.
 //! 5. A leader that steps down emits [`Effect::Follow`] before it applies any entry that another leader planned.
+//! 6. A leader neither sends messages nor reports that it leads before its own vote is durable. The `raft` crate elects
+//!    a sole voter at once, but a power loss could still undo that election.
 
 #[cfg(feature = "recompute")]
 mod recompute;
@@ -161,7 +163,14 @@ impl Replica {
     }
 
     pub(crate) fn leadership(&self) -> Leadership {
-        Leadership { term: self.node.raft.term, leader: self.node.raft.leader_id }
+        let raft = &self.node.raft;
+        let is_unconfirmed = raft.state == StateRole::Leader && !self.is_vote_stored();
+        Leadership { term: raft.term, leader: if is_unconfirmed { 0 } else { raft.leader_id } }
+    }
+
+    /// Whether the current term and vote are durable.
+    fn is_vote_stored(&self) -> bool {
+        (self.node.raft.term, self.node.raft.vote) == self.stored_vote
     }
 
     /// On the leader, returns the best target for a leadership transfer: the recently active voter with the longest
@@ -348,7 +357,12 @@ impl Replica {
         let mut ready = self.node.ready();
         let ticket = ready.number();
         self.last_ready = ticket;
-        effects.extend(ready.take_messages().into_iter().map(Effect::Send));
+        let mut held = ready.take_persisted_messages();
+        if self.is_vote_stored() {
+            effects.extend(ready.take_messages().into_iter().map(Effect::Send));
+        } else {
+            held.extend(ready.take_messages());
+        }
         for state in ready.take_read_states() {
             effects.extend(self.read_index_effect(&state.request_ctx, state.index));
         }
@@ -358,7 +372,6 @@ impl Replica {
         if vote.is_some() || !entries.is_empty() {
             effects.push(Effect::Store(self.prepare_write(ticket, vote, entries)));
         }
-        let held = ready.take_persisted_messages();
         if !held.is_empty() {
             self.hold_until_durable(ticket, held, effects);
         }
@@ -408,8 +421,8 @@ impl Replica {
     /// vote are durable. Drops the other outgoing messages if too many are already waiting for the disk; Raft tolerates
     /// the loss.
     fn send_without_sync(&mut self, effects: &mut Vec<Effect>) {
+        let is_vote_stored = self.is_vote_stored();
         let raft = &mut self.node.raft;
-        let is_vote_stored = (raft.term, raft.vote) == self.stored_vote;
         let is_unbound = |message: &mut Message| match message.get_msg_type() {
             MessageType::MsgReadIndex => true,
             MessageType::MsgHeartbeatResponse => is_vote_stored,

@@ -44,11 +44,16 @@ fn settle(replica: &mut Replica, input: Input) -> (Vec<Message>, Option<u64>) {
     (sent, led)
 }
 
-/// Creates replica 1 of a group of three voters, with only the initial entry in its log.
+/// Creates replica 1 of a group of three voters.
 fn replica() -> Replica {
+    replica_of(Membership::first(vec![1, 2, 3]))
+}
+
+/// Creates replica 1, with only the initial entry in its log.
+fn replica_of(members: Membership) -> Replica {
     let start = LogStart {
         replica: 1,
-        voters: vec![1, 2, 3],
+        voters: members.voters.clone(),
         term: 1,
         vote: 0,
         committed: 1,
@@ -57,7 +62,7 @@ fn replica() -> Replica {
         terms: vec![(1, 1)],
         standing: Standing::Sound,
     };
-    Replica::new(&start, Membership::first(start.voters.clone()), 1, 1, 1)
+    Replica::new(&start, members, 1, 1, 1)
 }
 
 /// Returns an append from the leader of term 2 that follows index `before`, with one entry or none.
@@ -144,6 +149,21 @@ fn a_leader_sends_a_new_commit_index_once_and_only_to_followers_that_have_the_en
     replica.send_commit_index(&mut effects);
     // Index 2 is the new term's no-op, which replica 3 has not acknowledged.
     assert!(matches!(effects.as_slice(), [Effect::Send(it)] if (it.to, it.commit) == (2, 2)));
+}
+
+/// After a power loss, the replica would not remember the term, and could vote for another leader in it.
+#[test]
+fn a_sole_voter_does_not_act_as_the_leader_before_its_vote_is_durable() {
+    let mut replica = replica_of(Membership { learners: vec![2], ..Membership::first(vec![1]) });
+    let mut effects = Vec::new();
+    replica.start(&mut effects);
+    (0..10).for_each(|_| replica.step(Input::Tick, &mut effects));
+    let [Effect::Store(order)] = effects.as_slice() else { panic!("it did more than store") };
+    assert_eq!((order.vote, replica.leadership().leader), (Some((2, 1)), 0));
+
+    let (sent, led) = settle(&mut replica, Input::Stored(order.ticket));
+    assert_eq!((led, replica.leadership().leader), (Some(2), 1));
+    assert!(sent.iter().any(|message| !message.entries.is_empty()), "{sent:?}");
 }
 
 fn with_learner() -> Membership {
