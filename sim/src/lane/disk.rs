@@ -288,19 +288,19 @@ impl<'a> DiskRun<'a> {
     /// For a sealed segment, startup may read only the header. For an unsealed segment, it may also read the last
     /// frame, and the space after that frame twice (to look for frames and to classify the tail). After an unclean
     /// stop, it may read all frames of unsealed segments. An indexed segment counts as unsealed if no later segment has
-    /// a frame, because it becomes active again when its successor's torn first batch is truncated.
+    /// a frame, because it becomes active again when its successor's torn first batch is truncated. It then
+    /// stays unsealed until its index file is written again.
     fn startup_read_limit(&self) -> u64 {
         let disk_log = self.world.disk_log.borrow();
-        let files = self.world.host.files();
         let mut limit = 0;
-        for (path, len) in &files {
-            let has_index = files.iter().any(|(other, _)| *other == path.with_extension("idx"));
+        for (path, len) in &self.world.host.files() {
             let stem = path.file_stem().and_then(|stem| stem.to_str());
             let number = stem.and_then(|stem| stem.parse::<u64>().ok());
             let (true, Some(number)) = (path.extension().is_some_and(|ext| ext == "seg"), number)
             else {
                 continue;
             };
+            let has_index = disk_log.has_current_index(&self.world.host, path);
             limit += HEADER_READ_BYTES;
             limit += match disk_log.log_tip(path) {
                 Some(log) if log.segment == number && self.was_closed => {

@@ -89,8 +89,8 @@ pub struct DiskLog {
     tips: BTreeMap<(usize, u64), (u64, u64)>,
     /// The end offset of the last frame, with or without events, by bucket and segment.
     segment_ends: BTreeMap<(usize, u64), u64>,
-    /// Segments that were indexed and then became active again.
-    reopened: BTreeSet<(usize, u64)>,
+    /// The index files of segments that were indexed and then became active again, with their contents at that time.
+    outdated_indexes: BTreeMap<PathBuf, Vec<u8>>,
     /// The frames read from each bucket. Only kept if frames can be rolled back.
     steps: BTreeMap<usize, Vec<UndoRecord>>,
     timeline: AppendTimes,
@@ -449,6 +449,12 @@ impl DiskLog {
         Some(LogTip { segment: reader.segment(), end: reader.offset(), last_frame_len })
     }
 
+    /// Returns whether the segment at `path` has an index file that was written after the segment was last active.
+    pub fn has_current_index(&self, host: &SimHost, path: &Path) -> bool {
+        let index = path.with_extension("idx");
+        host.current_image(&index).is_some_and(|it| self.outdated_indexes.get(&index) != Some(&it))
+    }
+
     /// Checks that each indexed segment ends with its last frame on the device. A segment is exempt if it became active
     /// again because all later frames were torn and truncated, which makes its index file stale.
     ///
@@ -458,13 +464,15 @@ impl DiskLog {
         for (place, end) in &self.segment_ends {
             let Some((dir, reader)) = self.readers.get(place.0) else { continue };
             let path = dir.join(segment_name(place.1));
-            if self.reopened.contains(place)
-                || host.read_durable(path.with_extension("idx"), 0, &mut []).is_none()
+            let index = path.with_extension("idx");
+            if place.1 == reader.segment()
+                && let Some(contents) = host.durable_image(&index)
             {
-                continue;
+                self.outdated_indexes.insert(index.clone(), contents);
             }
-            if place.1 == reader.segment() {
-                self.reopened.insert(*place);
+            if self.outdated_indexes.contains_key(&index)
+                || host.read_durable(&index, 0, &mut []).is_none()
+            {
                 continue;
             }
             let expanded = compacted::read(&DurableFiles { device: host, dir }, place.1);
