@@ -117,6 +117,7 @@ impl GroupLeader<'_> {
                 return Ok(()); // the first attempt may not have been saved
             }
             let batch = self.leased_batch(cursor, delivery)?;
+            end_if_parked(cursor, delivery, event.as_ref().map(stream_id_str))?;
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
             end_if_skipped(cursor, delivery, Some(sequence))?;
             let event = event.ok_or_else(|| not_pending_error(cursor, &batch, delivery, sequence))?;
@@ -169,6 +170,7 @@ impl GroupLeader<'_> {
                 return Ok(false);
             }
             let mut batch = self.leased_batch(cursor, delivery)?;
+            end_if_parked(cursor, delivery, event.as_ref().map(stream_id_str))?;
             let event = event.as_ref().filter(|it| self.is_pending(cursor, lane, &batch, it));
             end_if_skipped(cursor, delivery, sequence.or(only))?;
             if let (Some(sequence), None) = (sequence, event) {
@@ -220,6 +222,22 @@ fn end_if_skipped(
     failed: Option<u64>,
 ) -> Result<(), Refusal> {
     match cursor.lease.take_if(|lease| failed.is_some_and(|it| it < lease.skipped_end)) {
+        Some(_) => Err(expired_error(delivery)),
+        None => Ok(()),
+    }
+}
+
+/// Ends a delivery of the main track if an earlier attempt of the request has parked `stream` within its batch. That
+/// happens if a leader crashes after it has saved the park, and before it has saved the end of the delivery.
+fn end_if_parked(
+    cursor: &mut Cursor,
+    delivery: Delivery,
+    stream: Option<&str>,
+) -> Result<(), Refusal> {
+    let Some(park) = stream.and_then(|it| cursor.parks.get(it)) else { return Ok(()) };
+    let (next, parked) = (cursor.position.next, park.position.next);
+    let is_within = |batch: &Batch| batch.retry.is_none() && (next..batch.end).contains(&parked);
+    match cursor.lease.take_if(|lease| is_within(&lease.batch)) {
         Some(_) => Err(expired_error(delivery)),
         None => Ok(()),
     }
