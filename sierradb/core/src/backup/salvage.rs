@@ -152,9 +152,26 @@ pub(super) async fn redact(
     finish_overwrite(io, &log.dir).await?;
     purge::delete_files(io, &log.dir, |_| true).await?;
     for number in 1..=log.end.last_segment() {
+        if number < log.end.last_segment() {
+            truncate_excess(&log, number).await?;
+        }
         redact_segment(&log, number, erased).await?;
     }
     Ok(delete_copies(io, &log.dir).await?)
+}
+
+/// Truncates a full segment that has all of its frames, and more bytes after them. The repair leaves zeros there, because
+/// it takes them for the free space of an unsealed segment, but a redaction refuses them. Durable on return.
+async fn truncate_excess(log: &LogFiles<'_>, number: u64) -> Result<(), BackupError> {
+    let is_plain = log.open(number).await?.is_some_and(|it| it.compacted().is_none());
+    let Some(start) = log.segment_start(number).await?.filter(|_| is_plain) else { return Ok(()) };
+    let check = log.verify(start, &mut |_, _| {}).await?;
+    if check.frame_fault.is_some() && check.goal == Some(ExpectedEnd::from_segment(&check.end)) {
+        let file = log.io.disk().open(&log.path(number), OpenOptions::WRITE).await?;
+        file.set_len(check.end.end().end_offset).await?;
+        file.sync_data().await?;
+    }
+    Ok(())
 }
 
 /// Returns the position at which the log has `events` events, or the last position before the hole if the snapshot ends
