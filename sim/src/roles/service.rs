@@ -119,41 +119,57 @@ async fn append(env: &ActorEnv, key: u32) -> CheckResult {
 }
 
 /// Returns the machines of the bucket's voters that have been healthy and connected since `since_ms`, or an empty list
-/// if they are not a majority.
+/// if they are not a majority of each set of voters that may be in effect.
 fn healthy_majority(env: &ActorEnv, bucket: u16, since_ms: u64) -> CheckResult<Vec<usize>> {
     let fleet = env.fleet();
-    let (voters, count) = voters(env, bucket)?;
     let mut healthy: Vec<usize> = Vec::new();
-    for voter in voters {
-        let machine = fleet.machine(voter);
-        let is_calm = machine.stable_since_ms().is_some_and(|it| it <= since_ms);
-        let is_linked = healthy.iter().all(|it| fleet.partitioned_until_ms(*it, voter) <= since_ms);
-        let is_reachable = fleet.client_cut_until_ms(env.number) <= since_ms;
-        if is_calm && is_linked && !machine.has_bit_rot.get() && is_reachable {
-            healthy.push(voter);
+    for (voters, count) in voter_sets(env, bucket)? {
+        healthy.clear();
+        for voter in voters {
+            let machine = fleet.machine(voter);
+            let is_calm = machine.stable_since_ms().is_some_and(|it| it <= since_ms);
+            let is_linked =
+                healthy.iter().all(|it| fleet.partitioned_until_ms(*it, voter) <= since_ms);
+            let is_reachable = fleet.client_cut_until_ms(env.number) <= since_ms;
+            if is_calm && is_linked && !machine.has_bit_rot.get() && is_reachable {
+                healthy.push(voter);
+            }
+        }
+        if 2 * healthy.len() <= count {
+            return Ok(Vec::new());
         }
     }
-    Ok(if 2 * healthy.len() > count { healthy } else { Vec::new() })
+    Ok(healthy)
 }
 
-/// Returns the member machines that host an intact voter of `bucket`, and the bucket's total number of voters.
-fn voters(env: &ActorEnv, bucket: u16) -> CheckResult<(Vec<usize>, usize)> {
+/// Returns each set of voters of `bucket` that may be in effect, oldest first, as the member machines that host an
+/// intact voter and the total number of voters.
+fn voter_sets(env: &ActorEnv, bucket: u16) -> CheckResult<Vec<(Vec<usize>, usize)>> {
     let (fleet, disks) = (env.fleet(), &env.ctx.world.disks);
     let mut machines = fleet.with_status(MemberStatus::Member);
     if !disks.refresh()? {
-        return Ok((Vec::new(), 1));
+        return Ok(Vec::new());
     }
     let tracked = disks.with_members(|members| (members.latest(bucket), members.faulty));
     if let Some((latest, unsound)) = tracked {
-        let is_voter =
-            |node| Some(node) != unsound && latest.voters.iter().any(|id| machine_of(*id) == node);
-        machines.retain(|machine| disks.node_on(*machine).is_some_and(is_voter));
-        return Ok((machines, latest.voters.len()));
+        // The previous voters commit a change of voters. Only the next change proves that they have done so.
+        let mut previous = latest.voters.clone();
+        previous.retain(|id| *id != latest.changed_voter);
+        if latest.changed_voter != 0 && previous.len() == latest.voters.len() {
+            previous.push(latest.changed_voter);
+        }
+        let hosts = |voters: &Vec<u64>| {
+            let is_voter =
+                |node| Some(node) != unsound && voters.iter().any(|id| machine_of(*id) == node);
+            let hosts = machines.iter().filter(|it| disks.node_on(**it).is_some_and(is_voter));
+            (hosts.copied().collect(), voters.len())
+        };
+        return Ok(vec![hosts(&previous), hosts(&latest.voters)]);
     }
     machines.retain(|number| {
         let machine = fleet.machine(*number);
         let state = read_bucket_state(&DurableFiles::new(&machine.host, DIR, bucket));
         machine.launch.get() == StartMode::Single || state.is_some_and(|it| it.replica != 0)
     });
-    Ok((machines, fleet.factor.get().into()))
+    Ok(vec![(machines, fleet.factor.get().into())])
 }
