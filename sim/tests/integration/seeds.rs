@@ -58,7 +58,8 @@ const FIXED_MEMBERS: [(u64, &str); 1] =
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 17] = [
+const FIXED_SERVERS: [(u64, &str); 18] = [
+    (0x93dc_eef1, "PARK failed with READERR while the leader was repairing its copy of a note"),
     (0x8f95_40ed, "the model counted a voter whose promotion could not be committed"),
     (0x1395_dadd, "restore --accept-hole failed to redact a segment that ended with zeros"),
     (0x1395_dad7, "a repeated PARK got INVALIDARG after a crash had saved only the park"),

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use sierradb::{Arrival, PendingAppend, Transaction};
 use sierradb_io::{Io, NodeId, Shutdown, site};
-use sierradb_protocol::Refusal;
+use sierradb_protocol::{ErrorCode, Refusal};
 
 use super::store::Store;
 use crate::base::errors;
@@ -54,9 +54,7 @@ pub(crate) struct RetryPolicy {
 pub(crate) enum AttemptError {
     /// The node does not lead the bucket, or has not replied. The attempt may have taken effect.
     NoLeader,
-    /// A transient error. The client receives it only if all retries fail.
-    Transient(Refusal),
-    Final(Refusal),
+    Refused(Refusal),
 }
 
 /// Finds the leaders of buckets and sends requests to other nodes.
@@ -102,8 +100,10 @@ impl Coordinator {
             match attempt(is_leader_stale).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(AttemptError::NoLeader) => is_leader_stale = true,
-                Err(AttemptError::Transient(error)) => refusal = error,
-                Err(AttemptError::Final(error)) => return Err(error),
+                Err(AttemptError::Refused(error)) if self.awaits_repair(bucket_id, &error) => {
+                    refusal = error;
+                }
+                Err(AttemptError::Refused(error)) => return Err(error),
             }
             let was_last = policy.tries_at_shutdown && self.stopping.is_cancelled();
             if was_last || self.io.clock().now() >= deadline {
@@ -112,6 +112,16 @@ impl Coordinator {
             self.io.sleep(policy.pause).await;
         }
         Err(Refusal::ShuttingDown)
+    }
+
+    /// Whether a corrupt frame of the bucket can be repaired from another replica.
+    pub(crate) fn is_replicated(&self, bucket_id: u16) -> bool {
+        self.database.node().is_some_and(|node| node.voters(bucket_id).len() > 1)
+    }
+
+    /// Whether `error` is a failed read that starts a repair from another replica, so that a retry may succeed.
+    pub(crate) fn awaits_repair(&self, bucket_id: u16, error: &Refusal) -> bool {
+        error.code() == ErrorCode::ReadErr && self.is_replicated(bucket_id)
     }
 
     pub(crate) fn destination(&self, id: NodeId) -> Destination {

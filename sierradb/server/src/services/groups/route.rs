@@ -177,6 +177,7 @@ impl GroupRouter<'_> {
         let left = || time_left(io, read.block_ms, received).unwrap_or_default();
         let search_end = io.clock().now() + Duration::from_millis(SEARCH_TIME_MS);
         let (mut wait, mut offers, mut has_waited) = (Duration::ZERO, 0_u32, false);
+        let mut repair_end = None;
         loop {
             has_waited |= !wait.is_zero() && !mutant!(io, closed_reader_takes_batch);
             let offer = tokio::select! {
@@ -190,7 +191,20 @@ impl GroupRouter<'_> {
                     match self.run_on_node(node, bucket_id, &command).await {
                         Ok(Outcome::Batch(reply)) => return Ok(Some(reply)),
                         Ok(_) | Err(GroupError::NotLeader) => None,
-                        Err(fault) => return Err(fault.into_refusal(self.group)),
+                        Err(fault) => {
+                            let (error, now) = (fault.into_refusal(self.group), io.clock().now());
+                            let coordinator = &service.coordinator;
+                            let is_late = now
+                                >= *repair_end.get_or_insert(now + coordinator.timeout)
+                                || (left().is_zero() && now >= search_end);
+                            if is_late || !coordinator.awaits_repair(bucket_id, &error) {
+                                return Err(error);
+                            }
+                            io.mark(site!("groups.read_awaits_repair"));
+                            io.sleep(RETRY.pause).await;
+                            wait = Duration::ZERO;
+                            continue;
+                        }
                     }
                 }
                 Offer::Nothing => Some(true),
@@ -283,7 +297,7 @@ impl GroupRouter<'_> {
             match self.run_on_node(leader, bucket_id, command).await {
                 Ok(outcome) => Ok(outcome),
                 Err(GroupError::NotLeader) => Err(AttemptError::NoLeader),
-                Err(fault) => Err(AttemptError::Final(fault.into_refusal(self.group))),
+                Err(fault) => Err(AttemptError::Refused(fault.into_refusal(self.group))),
             }
         };
         self.service.coordinator.on_leader(bucket_id, RETRY, attempt).await

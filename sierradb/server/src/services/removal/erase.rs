@@ -17,7 +17,7 @@ use super::message::{
     ErasedPage, LocatedEvent, Outcome, RemovalPosition, Step, StepError, StreamRef, StreamSummary,
     unexpected_reply,
 };
-use super::route::{bucket_of, check_support, find_stream, is_replicated, run_step};
+use super::route::{bucket_of, check_support, find_stream, run_step};
 use super::{RemovalService, notice, other_keys, pending_nodes};
 use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
 use crate::services::users::{Access, User};
@@ -205,7 +205,8 @@ async fn erase_stream(
             // An erase step returns the events before a corrupt event, and fails only if its first event is corrupt. So
             // a read error means that the event at version `from` is corrupt.
             Err(cause)
-                if cause.code() == ErrorCode::ReadErr && !is_replicated(service, bucket_id) =>
+                if cause.code() == ErrorCode::ReadErr
+                    && !service.coordinator.is_replicated(bucket_id) =>
             {
                 if tally.unreadable == 0 {
                     tracing::warn!(target: "sierradb_server::removal::erase", bucket = bucket_id, %cause, "failed to erase corrupt events of a stream; the others are erased. Run `sierradb repair`, and repeat the erasure");

@@ -100,7 +100,7 @@ impl ErasureNotice<'_> {
             }
         };
         let bucket_id = bucket_of(service, self.partition().get());
-        let attempt = |it| attempt(it).map_err(|fault| classify_error(service, bucket_id, fault));
+        let attempt = |it| attempt(it).map_err(classify_error);
         service.coordinator.retry(bucket_id, RETRY, attempt).await
     }
 

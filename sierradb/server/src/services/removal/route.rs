@@ -22,11 +22,6 @@ pub(super) fn bucket_of(service: &RemovalService, partition: u16) -> u16 {
     partition % service.database.bucket_count()
 }
 
-/// Whether a corrupt frame of the bucket can be repaired from another replica.
-pub(super) fn is_replicated(service: &RemovalService, bucket_id: u16) -> bool {
-    service.database.node().is_some_and(|node| node.voters(bucket_id).len() > 1)
-}
-
 /// Fails if a connected node runs a release without `feature`. This does not enable the feature.
 pub(super) fn check_support(service: &RemovalService, feature: Feature) -> Result<(), Refusal> {
     let checked = service.database.node().map_or(Ok(()), |node| node.check_support(feature));
@@ -83,25 +78,14 @@ pub(super) async fn run_step(
     step: Step,
 ) -> Result<Outcome, Refusal> {
     let request = &Request::Step(bucket_id, step);
-    let attempt = |leader| {
-        send(service, leader, request).map_err(|it| classify_error(service, bucket_id, it))
-    };
+    let attempt = |leader| send(service, leader, request).map_err(classify_error);
     service.coordinator.on_leader(bucket_id, RETRY, attempt).await
 }
 
-pub(super) fn classify_error(
-    service: &RemovalService,
-    bucket_id: u16,
-    fault: StepError,
-) -> AttemptError {
+pub(super) fn classify_error(fault: StepError) -> AttemptError {
     let StepError::Refused(code, text) = fault else { return AttemptError::NoLeader };
     let code = ErrorCode::from_word(&code).unwrap_or(ErrorCode::Err);
-    // A step reads only the leader's replica. A failed read there starts a repair from another replica, so a retry may
-    // succeed.
-    match code == ErrorCode::ReadErr && is_replicated(service, bucket_id) {
-        true => AttemptError::Transient(Refusal::Relayed { code, text }),
-        false => AttemptError::Final(Refusal::Relayed { code, text }),
-    }
+    AttemptError::Refused(Refusal::Relayed { code, text })
 }
 
 /// Runs a request once on a node, which may be this one.

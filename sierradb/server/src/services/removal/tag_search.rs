@@ -19,7 +19,7 @@ use super::history::check_cursor;
 use super::message::{
     EventSummary, Outcome, Request, Step, StepError, TagHit, TagHits, TagQuery, unexpected_reply,
 };
-use super::route::{bucket_of, is_replicated, run_on_node, run_step};
+use super::route::{bucket_of, run_on_node, run_step};
 use crate::base::knobs::REMOVAL_STEP_BYTES;
 use crate::base::limits::{
     ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_TIME,
@@ -75,7 +75,7 @@ async fn search_bucket(
     let bucket_id = bucket_of(service, query.from.0);
     let outcome = run_step(service, bucket_id, Step::FindTag(query.clone())).await?;
     let Outcome::Hits(mut all) = outcome else { return Err(unexpected_reply()) };
-    let node = service.database.node().filter(|_| is_replicated(service, bucket_id));
+    let node = service.database.node().filter(|_| service.coordinator.is_replicated(bucket_id));
     let Some((node, noted)) = node.zip(all.noted) else { return Ok(all) };
     let mut peers = node.voters(bucket_id);
     peers.retain(|it| !silent.contains(it));
@@ -152,7 +152,7 @@ pub(super) async fn search_local(
             // Skip a corrupt event only if the bucket has no other replica. Otherwise the failed read has started a
             // repair, and the step is retried.
             Err(ReadError::Damaged { .. } | ReadError::Disk { .. })
-                if !is_replicated(service, bucket_id)
+                if !service.coordinator.is_replicated(bucket_id)
                     && database.partition_sequence(partition)? >= Some(start) =>
             {
                 hits.push(TagHit { place: (number, start), event: None });

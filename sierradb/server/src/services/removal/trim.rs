@@ -12,7 +12,7 @@ use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
 use super::RemovalService;
 use super::leader::{CommitGuard, Leader, audit_metadata};
 use super::message::{Outcome, Step, StepError, StreamRef, parse_stream_id, unexpected_reply};
-use super::route::{bucket_of, check_support, find_stream, is_replicated, run_step};
+use super::route::{bucket_of, check_support, find_stream, run_step};
 use super::trim_candidates::{EventKey, StreamReader, is_unreadable};
 use crate::base::errors;
 use crate::base::limits::REMOVAL_STEP_TIME;
@@ -202,7 +202,8 @@ pub(super) async fn restore_prefix_step(
             // events must not be restored without it. A later step tries to restore it together with the previous event
             // of its stream.
             Err(error)
-                if is_unreadable(&error) && !is_replicated(leader.service, leader.bucket_id) =>
+                if is_unreadable(&error)
+                    && !leader.service.coordinator.is_replicated(leader.bucket_id) =>
             {
                 (position, restored.skipped) =
                     (*next, Some(errors::read_refusal(error).to_string()));
