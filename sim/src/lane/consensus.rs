@@ -221,7 +221,7 @@ impl ClusterHooks for RefCell<Observations> {
         let Some(frame) = frames.iter().rev().nth(back) else { return };
         let path = format!("{dir}/{}", segment_name(frame.segment));
         let offset = frame.offset + byte % frame.len;
-        if byte.is_multiple_of(3) {
+        if is_lost_sector(byte) {
             // An unreadable sector also affects the other frames in its page.
             machine.inject(Fault::LatentSector { path: path.clone().into(), offset });
             self.borrow_mut().count("lost sectors");
@@ -242,6 +242,11 @@ impl ClusterHooks for RefCell<Observations> {
         self.borrow_mut().needs_scrub |= frame.events.is_empty();
         self.borrow_mut().record_corruption(number, machine);
     }
+}
+
+/// Returns whether an [`Act::Rot`] at `byte` makes a sector unreadable, instead of changing its contents.
+fn is_lost_sector(byte: u64) -> bool {
+    byte.is_multiple_of(3)
 }
 
 /// Generates the fault schedule for a seed.
@@ -291,9 +296,14 @@ fn generate_spec(seed: u64) -> ReplicaSpec {
         spec.faults_ms = end_ms;
     }
     spec.nemesis.sort_by_key(|it| it.at_ms);
-    if sizes.victim.is_some() && sizes.payload_bytes.1 * 8 > sizes.segment_size_bytes {
+    let seals_often =
+        sizes.victim.is_some() && sizes.payload_bytes.1 * 8 > sizes.segment_size_bytes;
+    let loses_sector =
+        |it: &ScheduledAct| matches!(it.act, Act::Rot { byte, .. } if is_lost_sector(byte));
+    if seals_often || spec.nemesis.iter().any(loses_sector) {
         // Allow more time for repair. With large events and small segments, a replica under repair seals a segment
-        // every few events, and each seal takes 100 ms on some disks.
+        // every few events, and each seal takes 100 ms on some disks. Around an unreadable sector, startup and every
+        // attempt at a repair read page by page, which takes seconds on those disks.
         spec.quiet_ms += 6_000;
     }
     spec
