@@ -68,10 +68,14 @@ pub struct CorruptBytes {
 }
 
 impl CorruptBytes {
-    /// Returns whether the corrupt bytes are still on the disk.
+    /// Returns whether the corrupt bytes are still on the disk, or their repair is unfinished. A repair makes the first
+    /// byte invalid before it begins, and restores that byte last.
     pub fn is_unrepaired(&self) -> bool {
+        let now = read(&self.host, &self.path, self.offset, self.corrupt.len() as u64);
+        let is_unfinished = now.first() != self.original.first()
+            && [&self.corrupt, &self.original].iter().any(|it| it.get(1..) == now.get(1..));
         (self.offset == 0 || !is_compacted(&self.host, &self.path))
-            && read(&self.host, &self.path, self.offset, self.corrupt.len() as u64) == self.corrupt
+            && (now == self.corrupt || is_unfinished)
     }
 
     /// Puts the original bytes back, unless the server has replaced the corrupt ones.
