@@ -41,7 +41,8 @@ const FIXED: [(u64, &str); 12] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 10] = [
+const FIXED_REPLICAS: [(u64, &str); 11] = [
+    (0xada0_7e67, "a misplaced segment header made the corrupt segment before it look empty"),
     (0xca2d_c434, "the simulator took a frame for repaired before its first byte was restored"),
     (0x9dad_d365, "the run ended while a slow disk was repairing an unreadable sector"),
     (0x8073_d6ca, "a kill left the last byte of a repair unsynced, and the replica ran with it"),

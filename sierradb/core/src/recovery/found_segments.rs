@@ -19,7 +19,7 @@ use crate::directory::overwrite::open_view;
 use crate::recovery::tail_scan::{TailKind, TailScan, may_have_data, scan_tail};
 use crate::segment::compacted;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader, SegmentHeaderError};
-use crate::segment::reader::{ReadHeaderError, read_segment_header};
+use crate::segment::reader::{ReadHeaderError, read_header_of};
 use crate::segment::tolerant_read::OnUnreadable;
 use crate::segment::view::SegmentView;
 
@@ -91,7 +91,7 @@ pub(crate) async fn find_segments(
             };
             (file, scanned)
         };
-        let header = read_header(io, &scanned, unreadable).await?;
+        let header = read_header(io, &scanned, number, unreadable).await?;
         let is_compacted =
             header == Err(SegmentHeaderError::Magic { found: compacted::format::MAGIC }.into());
         let mut segment =
@@ -103,7 +103,7 @@ pub(crate) async fn find_segments(
             segment.file = view.clone();
             (segment.scanned, segment.len) = (segment.file.clone(), view.len().await?);
             (segment.header, segment.view) =
-                (read_header(io, &segment.file, unreadable).await?, Some(view));
+                (read_header(io, &segment.file, number, unreadable).await?, Some(view));
         }
         has_successor = segment.header.is_ok();
         found.push(segment);
@@ -112,16 +112,19 @@ pub(crate) async fn find_segments(
     Ok(found)
 }
 
-/// Reads the header of a segment. With `OnUnreadable::Corrupt`, an I/O error is retried a few times and then reported as
-/// a corrupt header instead of failing recovery.
+/// Reads the header of segment `number`. With `OnUnreadable::Corrupt`, an I/O error is retried a few times and then
+/// reported as a corrupt header instead of failing recovery.
+///
+/// The valid header of another segment is corrupt too, because it proves nothing about the end of the preceding one.
 async fn read_header(
     io: &Io,
     file: &Arc<dyn File>,
+    number: u64,
     unreadable: OnUnreadable,
 ) -> Result<Result<SegmentHeader, ReadHeaderError>, DiskError> {
     let mut attempts = 0;
     loop {
-        match read_segment_header(file.as_ref()).await {
+        match read_header_of(file.as_ref(), number).await {
             Err(ReadHeaderError::Disk(error)) if !error.is_unreadable() => return Err(error),
             Err(ReadHeaderError::Disk(error)) if unreadable == OnUnreadable::Fail => {
                 return Err(error);

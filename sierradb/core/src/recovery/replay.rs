@@ -173,7 +173,6 @@ impl<'a> Replay<'a> {
         let end = expected.unwrap_or_else(|| ActiveSegment::new(first).end());
         if let Ok(header) = &candidate.header {
             let fits = (header.first_index, header.chain) == (end.next_index, end.chain)
-                && header.number == candidate.number
                 && header.group == first.group;
             if fits {
                 return Ok(Some(*header));

@@ -29,7 +29,7 @@ use crate::recovery::diagnosis::{self, IntactPrefix};
 use crate::segment::event_codec::EVENT_HEADER_LEN;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::frame::{Frame, LogEntry};
-use crate::segment::reader::read_segment_header;
+use crate::segment::reader::read_header_of;
 use crate::store::folders::create_dirs;
 
 /// A lower bound on the stored size of an event.
@@ -495,7 +495,7 @@ impl LogScanner {
     async fn open(&mut self, io: &Io, number: u64) -> Result<FragmentScanner, RepairError> {
         let path = self.dir.join(SegmentFile::Log.name(number));
         let file = open_segment(io, &path, OpenOptions::READ).await?;
-        let header = read_segment_header(file.as_ref()).await.ok();
+        let header = read_header_of(file.as_ref(), number).await.ok();
         let is_next = header.is_some_and(|header| {
             (header.first_index, header.chain) == (self.log.end.next_index, self.log.end.chain)
         });

@@ -17,7 +17,7 @@ use crate::directory::offline::open_segment;
 use crate::recovery::tail_scan::leading_zero_steps;
 use crate::segment::file::{FIRST_FRAME_OFFSET, SegmentFile};
 use crate::segment::frame::{self, FRAME_ALIGN, FrameError, FrameHeader, FrameKind};
-use crate::segment::reader::read_segment_header;
+use crate::segment::reader::read_header_of;
 use crate::segment::scan_buffer::ScanBuffer;
 use crate::segment::tolerant_read::OnUnreadable;
 
@@ -71,7 +71,7 @@ pub(super) async fn find_locked(io: &Io, dir: &Path, bucket_id: u16) -> Result<H
         let path = dir.join(SegmentFile::Log.name(number));
         let options = OpenOptions { direct: true, ..OpenOptions::READ };
         let file = open_segment(io, &path, options).await?;
-        let Ok(header) = read_segment_header(file.as_ref()).await else { break };
+        let Ok(header) = read_header_of(file.as_ref(), number).await else { break };
         segments.push((number, file, header.first_index));
     }
     for (nth, (number, file, first_index)) in segments.iter().enumerate() {

@@ -232,6 +232,27 @@ fn a_repair_that_a_kill_has_interrupted_is_durable_once_the_log_counts_as_sound(
 }
 
 #[test]
+fn the_header_of_another_segment_does_not_hide_a_corrupt_frame() {
+    for committed in [None, Some(LAST)] {
+        run(1, |host| async move {
+            let mut copies = Copies(vec![fill(&host).await]);
+            if let Some(index) = committed {
+                commit(&host, index).await;
+            }
+            let images = || [1, 2, 3].map(|it| host.durable_image(path(it)).unwrap());
+            let before = images();
+            // Segment 3 now seems to begin where segment 2 does, as if that had no frames.
+            assert!(host.overwrite(path(3), 0, &before[1][..512]));
+            assert!(host.flip_bit(path(2), 5_000, 3));
+            assert_heals(&host, &mut copies).await;
+            for (before, after) in before.iter().zip(images()) {
+                assert_eq!(before.iter().zip(&after).position(|(old, new)| old != new), None);
+            }
+        });
+    }
+}
+
+#[test]
 fn entries_of_another_leader_are_not_used() {
     run(1, |host| async move {
         let entries = fill(&host).await;

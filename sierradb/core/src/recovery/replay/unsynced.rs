@@ -21,7 +21,7 @@ use crate::base::knobs::UNPROVEN_IN_MEMORY_BYTES;
 use crate::recovery::found_segments::FoundSegment;
 use crate::recovery::tail_scan::{TailKind, TailScan};
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, SegmentFile};
-use crate::segment::reader::{read_frame, read_segment_header};
+use crate::segment::reader::{read_frame, read_header_of};
 use crate::segment::tolerant_read::OnUnreadable;
 
 /// The trailing frames of a segment that are not known to have been synced.
@@ -120,7 +120,9 @@ impl Replay<'_> {
         }
         let (file, offset) = (candidate.scanned.as_ref(), found.expected.end_offset);
         let is_valid = match (&candidate.header, found.nature) {
-            (Err(_), TailKind::SegmentHeader(_)) => read_segment_header(file).await.is_ok(),
+            (Err(_), TailKind::SegmentHeader(_)) => {
+                read_header_of(file, candidate.number).await.is_ok()
+            }
             (Ok(header), TailKind::Link) => read_frame(file, offset).await.is_ok_and(|frame| {
                 let mut position = ActiveSegment::resume(*header, found.expected);
                 position.try_advance(&frame.header, offset).is_ok()
