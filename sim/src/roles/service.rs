@@ -98,6 +98,9 @@ async fn append(env: &ActorEnv, key: u32) -> CheckResult {
         match healthy.get(attempt % healthy.len().max(1)) {
             None if env.ctx.faults_ended() => break,
             None => since_ms = now_ms() + RETRY_MS,
+            Some(_) if now_ms() >= since_ms + BOUND_MS && needs_absent_seed(env, &healthy) => {
+                since_ms = now_ms() + RETRY_MS;
+            }
             Some(machine) => {
                 require(now_ms() < since_ms + BOUND_MS, "service", "unavailable", || {
                     format!(
@@ -116,6 +119,19 @@ async fn append(env: &ActorEnv, key: u32) -> CheckResult {
         sleep_ms(RETRY_MS).await;
     }
     Ok(())
+}
+
+/// Returns whether a restarted founder may be unable to find the other `healthy` machines, because its only seed is not
+/// among them. Founders save each other's addresses only once the members have changed.
+fn needs_absent_seed(env: &ActorEnv, healthy: &[usize]) -> bool {
+    let fleet = env.fleet();
+    let is_founder = |it: &usize| matches!(fleet.machine(*it).launch.get(), StartMode::Founder(_));
+    let has_restarted = |it: &usize| fleet.machine(*it).host.boot_count() > 1;
+    fleet.has_one_seed()
+        && !env.spec().has_names()
+        && !healthy.contains(&0)
+        && healthy.iter().all(is_founder)
+        && healthy.iter().any(has_restarted)
 }
 
 /// Returns the machines of the bucket's voters that have been healthy and connected since `since_ms`, or an empty list

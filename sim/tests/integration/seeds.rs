@@ -25,7 +25,8 @@ const MEMBERS_SEEDS: u64 = 12;
 /// Regression seeds for the embedded-store simulation (`Lane::Disk`), each with the bug that it exposed. New seeds must
 /// be found whenever the simulation's parameters or workload change. Bugs too rare to find again have unit tests in
 /// core's `creation.rs`.
-const FIXED: [(u64, &str); 12] = [
+const FIXED: [(u64, &str); 13] = [
+    (0xe8f3_d360, "a check expected restarted founders to meet while their only seed was cut off"),
     (0x2195_e184, "a check took a segment with an outdated index file for sealed"),
     (0xe90f_ba56, "the header of an empty segment was zeroed, and a failed sync lost the zeros"),
     (0x2809_463e, "a check blamed the store for the sync of a write that was already in flight"),
