@@ -57,8 +57,10 @@ const FIXED_REPLICAS: [(u64, &str); 11] = [
 ];
 
 /// Regression seeds for the membership simulation (`Lane::Members`), each with the bug that it exposed.
-const FIXED_MEMBERS: [(u64, &str); 1] =
-    [(0x9789_c716, "a sole voter led a term before its vote was durable, and then lost power")];
+const FIXED_MEMBERS: [(u64, &str); 2] = [
+    (0xf5f3_dc80, "a silent voter left before its successor voted, just as another lost its disk"),
+    (0x9789_c716, "a sole voter led a term before its vote was durable, and then lost power"),
+];
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.

@@ -8,12 +8,15 @@
 //! |--:|---|---|
 //! | 1 | a learner is not in the placement, or its node does not hold it | remove it |
 //! | 2 | there are too many voters | remove one outside the placement, or else a follower; a leader hands over instead |
-//! | 3 | a voter is lost, and a learner is caught up | remove the voter; a failed voter leaves before its successor votes |
-//! | 4 | a learner is caught up | promote it; a healthy voter leaves after that, by rule 2 |
+//! | 3 | a learner is caught up, and its own node has a lost voter | remove that voter, because a node has only one vote |
+//! | 4 | a learner is caught up | promote it; the voter that it replaces leaves after that, by rule 2 |
 //! | 5 | a node in the placement has no replica | add a learner |
 //! | 6 | the voters have just changed | append them again, so that they are known at startup and a removed one can be deleted |
 //!
 //! A dead voter is replaced first. Until then, no live voter is removed and no successor of one is promoted.
+//!
+//! Even a silent voter leaves only after its successor's promotion. It may still return with its log, while a voter that
+//! seems to be caught up may just have lost its disk. Removing it first would make that one loss cost the majority.
 
 #[cfg(feature = "recompute")]
 mod recompute;
@@ -130,7 +133,7 @@ impl MovePlanner<'_> {
         let steps = [
             self.unwanted_learner().map(Step::Remove),
             self.surplus_voter(),
-            self.lost_voter().map(Step::Remove),
+            self.superseded_voter().map(Step::Remove),
             self.promotable_learner().map(Step::Promote),
             self.missing_nodes()
                 .find(|it| self.reachable.contains(it))
@@ -239,30 +242,35 @@ impl MovePlanner<'_> {
         voters.iter().copied().rfind(|id| *id != self.own).filter(|_| is_at_rest)
     }
 
-    fn lost_voter(&self) -> Option<u64> {
-        self.caught_up_learners().next()?;
+    /// Returns the caught-up learners whose nodes have no voter, not even a lost one.
+    fn ready_learners(&self) -> impl Iterator<Item = u64> {
         let voters = &self.members.voters;
-        // Remove a lost voter only if the bucket has its full number of voters, so that lost voters are replaced one at
-        // a time, or if the lost voter is on the same node as the learner to promote.
-        let is_in_the_way = |id: &&u64| {
-            voters.len() >= self.voter_count
-                || self.caught_up_learners().all(|learner| node_of(learner) == node_of(**id))
+        self.caught_up_learners().filter(|id| voters.iter().all(|it| node_of(*it) != node_of(*id)))
+    }
+
+    /// Returns a lost voter whose node now holds a caught-up learner instead.
+    fn superseded_voter(&self) -> Option<u64> {
+        let voters = &self.members.voters;
+        // Lost voters are replaced one at a time, so a missing voter is promoted before the next one is removed.
+        let is_due = voters.len() >= self.voter_count || self.ready_learners().next().is_none();
+        let is_superseded = |id: &u64| {
+            self.lost.contains(id)
+                && self.caught_up_learners().any(|it| node_of(it) == node_of(*id))
         };
-        voters.iter().filter(|id| self.lost.contains(id)).find(is_in_the_way).copied()
+        voters.iter().copied().find(is_superseded).filter(|_| is_due)
     }
 
     fn promotable_learner(&self) -> Option<u64> {
         let voters = &self.members.voters;
-        let is_free = |id: &u64| voters.iter().all(|voter| node_of(*voter) != node_of(*id));
-        let ripe: Vec<u64> = self.caught_up_learners().filter(is_free).collect();
+        let ready: Vec<u64> = self.ready_learners().collect();
         let is_successor = self.next_to_leave().is_some() && voters.len() <= self.voter_count;
         // Going from one odd number of voters to another requires two ready learners, so that the number does not stay
         // even.
         let wanted = self.voter_count.saturating_sub(voters.len());
         let needed = if voters.len() % 2 == 1 && self.voter_count % 2 == 1 { 2 } else { 1 };
-        let is_growth = wanted > 0 && ripe.len() >= needed;
+        let is_growth = wanted > 0 && ready.len() >= needed;
         let is_due = is_successor || is_growth || self.bugs.leaves_two_voters.is_on();
-        ripe.first().copied().filter(|_| is_due)
+        ready.first().copied().filter(|_| is_due)
     }
 
     fn add_learner_step(&self, node: NodeId) -> Option<Step> {

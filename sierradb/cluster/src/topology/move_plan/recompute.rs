@@ -49,7 +49,7 @@ impl MovePlanner<'_> {
                 !is_wanted(&id) || beside.any(|it| !lost.contains(&it))
             }
             Step::Remove(_) if lost.contains(&id) => {
-                count.is_gt() || members.learners.iter().any(is_ready)
+                count.is_gt() || beside.any(|it| is_ready(&it))
             }
             Step::Remove(_) => {
                 count.is_gt() && id != self.own && (may_leave(&id) || voters.iter().all(is_ready))

@@ -71,9 +71,26 @@ fn a_healthy_voter_is_removed_after_its_successor_is_promoted() {
 }
 
 #[test]
-fn a_lost_voter_is_removed_before_its_successor_is_promoted() {
+fn a_lost_voter_is_removed_before_a_successor_on_the_same_node_is_promoted() {
     let steps = Bucket::of(&[1, 2, 3], &[3]).settle(&[1, 2, 3], 3);
     assert_eq!(steps, "AddLearner 3, Remove 3, Promote 3, Confirm 3");
+}
+
+#[test]
+fn a_lost_voter_is_removed_after_a_successor_on_another_node_is_promoted() {
+    let steps = Bucket::of(&[1, 2, 3], &[3]).settle(&[1, 2, 4], 3);
+    assert_eq!(steps, "AddLearner 4, Promote 4, Remove 3, Confirm 3");
+}
+
+#[test]
+fn lost_voters_are_replaced_one_at_a_time() {
+    let mut bucket = Bucket::of(&[1, 2, 3, 4, 5], &[4, 5]);
+    for node in [4, 5] {
+        let learner = replica_id(bucket.members.number + 1, NodeId(node));
+        bucket.members = Step::AddLearner(learner).applied_to(&bucket.members);
+    }
+    let steps = "Remove 4, Promote 4, Remove 5, Promote 5, Confirm 5";
+    assert_eq!(bucket.settle(&[1, 2, 3, 4, 5], 5), steps);
 }
 
 #[test]
@@ -115,7 +132,7 @@ fn no_live_voter_is_removed_while_another_voter_is_down() {
     assert_eq!(bucket.verdict(&[1, 2, 4], 3), Decision::AwaitsNode(NodeId(2)));
     // Node 2 is back with an empty disk.
     (bucket.down, bucket.lost) = (Vec::new(), vec![2]);
-    let steps = "Remove 2, Promote 4, AddLearner 2, Promote 2, Remove 3, Confirm 3";
+    let steps = "Promote 4, Remove 2, AddLearner 2, Promote 2, Remove 3, Confirm 3";
     assert_eq!(bucket.settle(&[1, 2, 4], 3), steps);
     let mut bucket = Bucket { slow: vec![2], down: vec![2], ..Bucket::of(&[1, 2, 3, 4], &[]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "", "it died in the middle of a move");
