@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, MessageType};
 use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
-use tracing::span;
+use tracing::{Dispatch, span};
 
 use super::{ChangeProposal, Effect, Input, Message, Replica};
 use crate::base::knobs::{MAX_HELD, MAX_MESSAGE_BYTES, MAX_UNSTORED};
@@ -50,7 +50,12 @@ fn replica() -> Replica {
 }
 
 /// Creates replica 1, with only the initial entry in its log.
+#[expect(clippy::disallowed_types, reason = "`tracing` keeps its state for the whole process")]
 fn replica_of(members: Membership) -> Replica {
+    // With fewer than two subscribers, `tracing` lets the first thread that reaches a log statement disable it for all
+    // threads. So two are registered before any test steps a replica.
+    static SUBSCRIBERS: std::sync::OnceLock<[Dispatch; 2]> = std::sync::OnceLock::new();
+    SUBSCRIBERS.get_or_init(|| [(); 2].map(|()| Dispatch::new(Logged::default())));
     let start = LogStart {
         replica: 1,
         voters: members.voters.clone(),
@@ -257,9 +262,6 @@ impl tracing::Subscriber for Logged {
 #[test]
 fn tracing_output_never_contains_the_data_of_a_raft_entry() {
     let (logged, secret) = (Logged::default(), Bytes::from("password-hash".repeat(10)));
-    // Register a second subscriber. With only one, a test on another thread that reaches a log statement first makes
-    // `tracing` disable that statement for all threads.
-    let _second = tracing::Dispatch::new(Logged::default());
     tracing::subscriber::with_default(logged.clone(), || {
         let mut message = from_leader(1, true);
         message.entries[0].data = secret.clone();

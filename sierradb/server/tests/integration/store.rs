@@ -41,6 +41,7 @@ enum Shop {
 }
 
 fn options() -> ServerOptions {
+    logs::keep_statements_enabled();
     ServerOptions::new().program(BINARY).key_rule(KeyRule::Single)
 }
 
