@@ -29,7 +29,9 @@ use crate::index::removed::{EventSet, RemovalState};
 use crate::index::secondary::purge;
 use crate::repair::{HoleLoss, RemovalLoss, RepairError, accept_hole, find_hole_effects};
 use crate::segment::bit_flip;
-use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentFile, SegmentHeader};
+use crate::segment::file::{
+    ActiveSegment, FIRST_FRAME_OFFSET, FIRST_LOG_INDEX, LogEnd, SegmentFile, SegmentHeader,
+};
 use crate::segment::frame::{self, FRAME_ALIGN, FRAME_HEADER_LEN, FrameHeader};
 use crate::segment::reader::{FrameReader, read_segment_header};
 use crate::segment::scan_buffer::ScanBuffer;
@@ -147,7 +149,10 @@ pub(super) async fn redact(
     if erased.is_empty() {
         return Ok(());
     }
-    let copy_end = CopyEnd { segment: end, last_frame_offset: FIRST_FRAME_OFFSET, events: 0 };
+    // If all frames are lost, there is no segment to redact, and the repair has not written a valid header either.
+    let has_frames = end.end().next_index > FIRST_LOG_INDEX;
+    let last_frame_offset = if has_frames { FIRST_FRAME_OFFSET } else { 0 };
+    let copy_end = CopyEnd { segment: end, last_frame_offset, events: 0 };
     let log = LogFiles::new(io, dir, None, copy_end);
     finish_overwrite(io, &log.dir).await?;
     purge::delete_files(io, &log.dir, |_| true).await?;

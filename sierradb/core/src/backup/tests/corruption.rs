@@ -8,8 +8,10 @@ use std::path::PathBuf;
 use sierradb_io::sim::{SimConfig, run_with};
 
 use super::*;
+use crate::base::note::{self, NoteStream};
+use crate::base::removal::{Removal, Targets};
 use crate::repair::LOST_EVENT_NAME;
-use crate::{ReadRange, Soundness, VerifyOptions, verify};
+use crate::{Feature, ReadRange, Soundness, VerifyOptions, verify};
 
 type Corruptor = fn(&SimHost);
 
@@ -226,6 +228,40 @@ fn an_older_snapshot_is_restored_in_full_despite_a_flipped_bit_in_a_frame_header
             }
             let found = restored_with_holes(&io, &older).await.unwrap();
             assert_eq!(found, (Vec::new(), 8), "case {seed}");
+        });
+    }
+}
+
+#[test]
+fn unapplied_erasures_do_not_fail_the_restore_of_a_log_that_has_lost_all_frames() {
+    let cases: [Corruptor; 3] = [
+        |host| assert!(host.truncate_file(segment(1), 10)),
+        |host| assert!(host.truncate_file(segment(1), frame(host, 0))),
+        |host| assert!(host.remove_file(segment(1))),
+    ];
+    for (seed, harm) in (0..).zip(cases) {
+        run(seed, |host| async move {
+            let (io, mirror) = (host.boot(), Path::new("/mirror"));
+            let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
+            let database = database.unwrap();
+            append(&database, 0..2).await;
+            let older = run_into(&io, &database, "/mirror").await.unwrap().moment;
+            io.sleep(std::time::Duration::from_secs(1)).await;
+            append(&database, 2..8).await;
+            database.require_features(Feature::Redaction.into()).await.unwrap();
+            database.record_feature(Feature::Redaction).await.unwrap();
+            let erase =
+                Removal::Erase(Targets { partition: PartitionId::new(0), sequences: vec![1] });
+            let erase =
+                note::new(&io, (0, NoteStream::Removals), erase.encode(), ExpectedVersion::Any);
+            database.append_events(erase).await.unwrap();
+            run_into(&io, &database, "/mirror").await.unwrap();
+            let mut catalog = Catalog::load(&io, mirror).await.unwrap().unwrap();
+            catalog.set_all_unapplied(0);
+            catalog.store(&io, mirror).await.unwrap();
+            harm(&host);
+            let found = restored_with_holes(&io, &older).await.unwrap();
+            assert_eq!(found, (Vec::new(), 0), "case {seed}");
         });
     }
 }
