@@ -10,11 +10,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sierradb::{
     AppendError, AppendResult, Arrival, CurrentVersion, EventDraft, EventName, ExpectedVersion,
-    IdOrigin, PendingAppend, StreamId, Transaction,
+    IdOrigin, OpenError, PendingAppend, StreamId, Transaction,
 };
 use sierradb_cluster::{BootstrapMode, Node, NodeOptions, StartError};
 use sierradb_io::sim::{Fault, SimHost};
-use sierradb_io::{NodeId, Prng};
+use sierradb_io::{DiskOp, NodeId, Prng};
 use uuid::Uuid;
 
 use self::checks::{check_final_logs, check_marks};
@@ -347,6 +347,22 @@ fn disk_errors(machine: &SimHost) -> u64 {
     ["eio", "errno"].into_iter().filter_map(|kind| counts.get(kind)).sum()
 }
 
+/// Returns a function that tells whether a disk fault that is injected from now on explains a failed start.
+fn excuse_for_start(env: &NodeEnv) -> impl Fn(&StartError) -> bool {
+    let machine = env.machines.get(machine_of(env.link.local().0.into()));
+    let lost_sectors = |it: &SimHost| it.fault_counts().remove("latent-sector");
+    let counts = move || machine.map(|it| (disk_errors(it), lost_sectors(it))).unwrap_or_default();
+    let (errors_before, lost_before) = counts();
+    move |error| {
+        let (errors, lost) = counts();
+        // Startup must survive the read of a lost sector. But if it had read that page before, it may write to a
+        // part of it, which fails. The next start finds the sector unreadable.
+        let is_write =
+            matches!(error, StartError::Open(OpenError::Disk(it)) if it.op == DiskOp::Write);
+        errors > errors_before || is_write && lost > lost_before
+    }
+}
+
 /// Runs a node and its clients for one boot.
 async fn run_boot(
     env: NodeEnv,
@@ -360,8 +376,7 @@ async fn run_boot(
         BootstrapMode::Together { nodes, factor: sizes.factor, cluster: u128::from(seed) << 64 };
     let options = NodeOptions::new(DIR.into(), sizes.database_options(), beginning);
     data_loss::inject(&env, sizes.victim, observed, seed, life);
-    let errors = || env.machines.get(machine_of(env.link.local().0.into())).map_or(0, disk_errors);
-    let errors_before = errors();
+    let is_excused = excuse_for_start(&env);
     // Make startup cancellable, because it may never finish: a node with a wiped disk waits for an operator to admit
     // it, and this simulation has no operator.
     let start = Node::start(env.io.clone(), env.link.clone(), options);
@@ -369,7 +384,7 @@ async fn run_boot(
     let node = match started {
         Ok(node) => node,
         // Startup waits for all buckets, so it may report a disk error after the faults have ended.
-        Err(StartError::Open(_)) if errors() > errors_before => {
+        Err(error @ StartError::Open(_)) if is_excused(&error) => {
             return observed.borrow_mut().count("unreadable start");
         }
         Err(error) => {

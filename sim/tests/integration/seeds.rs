@@ -42,7 +42,8 @@ const FIXED: [(u64, &str); 13] = [
 ];
 
 /// Regression seeds for the replication simulation (`Lane::Replica`), each with the bug that it exposed.
-const FIXED_REPLICAS: [(u64, &str); 11] = [
+const FIXED_REPLICAS: [(u64, &str); 12] = [
+    (0xcb41_6f01, "a check expected startup to write to a page that was lost after it was read"),
     (0xada0_7e67, "a misplaced segment header made the corrupt segment before it look empty"),
     (0xca2d_c434, "the simulator took a frame for repaired before its first byte was restored"),
     (0x9dad_d365, "the run ended while a slow disk was repairing an unreadable sector"),
