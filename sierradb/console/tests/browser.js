@@ -13,7 +13,7 @@ export function launch() {
 export async function open(t, browser, url, options = {}) {
   const page = await (await browser.newContext({ ignoreHTTPSErrors: true, ...options })).newPage();
   t.after(() => page.context().close());
-  page.setDefaultTimeout(60_000);
+  page.context().setDefaultTimeout(60_000);
   page.on("pageerror", (error) => {
     throw error;
   });

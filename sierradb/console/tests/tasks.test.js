@@ -285,7 +285,14 @@ test("pages report a stalled or stopped server, and recover with it", async (t) 
   const page = await live.context().newPage();
   server.child.kill("SIGSTOP");
   await page.goto(url + "search?q=order-1", { waitUntil: "commit" });
-  await see(page, "Waiting for the server");
+  // The report gives way to an error when the connection times out after 5 s, which a busy browser may see first.
+  const state = await page.waitForFunction(() => {
+    const report = [...document.querySelectorAll(".progress")].at(-1);
+    const hasContent = document.querySelector("#page") !== null;
+    return document.styleSheets.length > 0 && report && { text: report.textContent, isShown: report.checkVisibility(), hasContent };
+  });
+  const { text, isShown, hasContent } = await state.jsonValue();
+  assert.deepEqual([text, isShown], ["Waiting for the server…", !hasContent]);
   server.child.kill("SIGCONT");
   await see(page, "Story of its key");
 
