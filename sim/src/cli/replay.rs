@@ -190,7 +190,9 @@ pub(super) fn run_corpus(args: &CorpusArgs) -> Result<u8, CliError> {
             repro.expect = ExpectedResult::Clean;
         }
         repro.note.clone_from(&args.note);
-        let number = files::list_repros(&args.dir).map_or(0, |files| files.len()) + 1;
+        let files = files::list_repros(&args.dir).unwrap_or_default();
+        let number_of = |it: &PathBuf| it.file_name()?.to_str()?.split('-').next()?.parse().ok();
+        let number = files.iter().filter_map(number_of).max().unwrap_or(0_u32) + 1;
         let name = repro.violation.signature.replace('/', "-");
         let file = args.dir.join(format!("{number:03}-{name}.json"));
         save(&file, &repro.to_json())?;
