@@ -160,5 +160,5 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
             kind => client.step(kind, rng).await?,
         }
     }
-    client.disconnect()
+    client.finish().await
 }

@@ -12,6 +12,7 @@ use std::ops::Range;
 use sierradb_io::sim::search_size;
 use sim::campaign::{Campaign, Lane, Outcome, Summary, repro_line, run};
 use sim::cli::parse_seed;
+use sim::roles::RoleKind;
 use sim::roles::command_table::{self, CommandEntry};
 
 /// The number of seeds for the embedded-store simulation (`Lane::Disk`) in the long test mode. The short mode runs
@@ -159,6 +160,15 @@ fn regression_seeds_pass() {
         let lines = failures(&campaign, &run(&campaign, &|| true));
         assert!(lines.is_empty(), "{bug}: {}", lines.join("\n"));
     }
+}
+
+/// In this seed, a server is still running the appends of a disconnected client when the last role ends.
+#[test]
+fn audit_waits_for_the_appends_of_a_disconnected_client() {
+    let (seed, roles) = (0xbf34_bae7, Some(vec![RoleKind::Commands, RoleKind::Members]));
+    let plain = Campaign::new(Lane::Everything, seed, seed + 1);
+    let outcome = Campaign { roles, is_focused: true, ..plain }.run_seed(seed);
+    assert!(outcome.result.is_ok(), "{:?}", outcome.result);
 }
 
 /// The trace of this seed used to keep buffers alive, which changed the run and hid its failure.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::{ParseError, Value};
+use sierradb_server::limits::DRAIN_TIMEOUT;
 
 use super::appends::Append;
 use super::encoding;
@@ -70,6 +71,8 @@ pub(super) struct Client<'a> {
     /// The settings of the connected server.
     settings: BTreeMap<String, String>,
     era: usize,
+    /// The time until which a server may still run appends that were sent on a dropped connection.
+    drained_ms: u64,
 }
 
 impl<'a> Client<'a> {
@@ -88,6 +91,7 @@ impl<'a> Client<'a> {
             machine: None,
             settings: BTreeMap::new(),
             era: 0,
+            drained_ms: 0,
         }
     }
 
@@ -280,7 +284,19 @@ impl<'a> Client<'a> {
         (self.link, self.output) = (None, Vec::new());
         self.session = Session::default();
         let pending = std::mem::take(&mut self.pending);
+        if pending.iter().any(|it| it.append.is_some()) {
+            self.drained_ms = now_ms() + DRAIN_TIMEOUT.as_secs() * 1_000;
+        }
         pending.into_iter().try_for_each(|it| self.record_unknown(it.append))
+    }
+
+    /// Disconnects, and waits until no append can be stored any more, because the audit expects an unchanging log.
+    pub(super) async fn finish(mut self) -> CheckResult {
+        self.disconnect()?;
+        if self.drained_ms > now_ms() {
+            sleep_ms(self.drained_ms - now_ms()).await;
+        }
+        Ok(())
     }
 
     fn timeout_ms(&self) -> u64 {
