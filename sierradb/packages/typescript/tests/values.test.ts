@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { deserialize, serialize } from "node:v8";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { connect, Invalid, type Codec, type Model } from "sierradb";
 import { startServer } from "sierradb/testing";
 import { Log } from "./support.js";
@@ -115,7 +115,7 @@ test("a load without a list of events warns once", async () => {
 
 const unusual = fc.anything({
   maxDepth: 3, maxKeys: 3, withBigInt: true, withBoxedValues: true, withDate: true, withMap: true, withSet: true,
-  withSparseArray: true, withTypedArray: true, withUnicodeString: true,
+  withSparseArray: true, withTypedArray: true, stringUnit: "binary",
 });
 const ordinary = fc.jsonValue({ maxDepth: 3 }).map((value) => JSON.parse(JSON.stringify(value)) as unknown);
 const values = fc.tuple(fc.oneof(unusual, ordinary), fc.boolean())
