@@ -13,7 +13,7 @@ jobs:
     timeout-minutes: 330
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95 && rustup component add llvm-tools clippy rustfmt
+      - run: rustup default 1.100 && rustup component add llvm-tools clippy rustfmt
       - uses: mamba-org/setup-micromamba@v2
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
@@ -59,7 +59,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95 && rustup component add llvm-tools
+      - run: rustup default 1.100 && rustup component add llvm-tools
       - run: cargo ci coverage
       - if: always()
         uses: actions/upload-artifact@v4

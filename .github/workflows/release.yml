@@ -23,7 +23,7 @@ jobs:
         shell: bash # also sets pipefail
     steps:
       - uses: actions/checkout@v4
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - name: Compare the tag with the version of the workspace
         if: github.ref_type == 'tag'
         run: |
@@ -35,7 +35,7 @@ jobs:
       - run: cargo ci tidy
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install --yes python3-venv redis-tools
 

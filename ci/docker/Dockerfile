@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # docker build --file ci/docker/Dockerfile --tag sierradb .
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 RUN rustup component add llvm-tools
 WORKDIR /src
 COPY . .

@@ -22,6 +22,10 @@ mod peeked;
 mod resp;
 mod tls;
 
+// Only the benchmarks use it, so Cargo would report it as unused.
+#[cfg(feature = "bench")]
+use criterion as _;
+
 pub use budget::{OutputBudget, OutputLease};
 pub use connection::{Connection, IoEvent, ReadMode};
 pub use link::{

@@ -69,9 +69,10 @@ fn describe_package(root: &Path, package: &str, libraries: &[Library]) -> Result
     let found: Vec<&Library> =
         shell::output(root, "cargo", &tree)?.lines().map(find).collect::<Result<_, _>>()?;
     let (own, dependencies) = found.split_first().ok_or_else(|| unexpected("nothing".into()))?;
-    let folder = Path::new(&own.file).parent().unwrap_or(root);
-    let mut arguments =
-        vec![format!("--edition={}", own.edition), format!("-Ldependency={}", folder.display())];
+    let mut arguments = vec![format!("--edition={}", own.edition)];
+    // Each library has its own directory, and rustdoc also has to find the indirect dependencies.
+    let directories = libraries.iter().filter_map(|it| Path::new(&it.file).parent());
+    arguments.extend(directories.map(|it| format!("-Ldependency={}", it.display())));
     arguments.extend(dependencies.iter().map(|it| format!("--extern={}={}", it.name, it.file)));
     arguments.extend(features.map(|feature| format!("--cfg=feature=\"{feature}\"")));
     describe(root, &own.name, &own.source, &arguments)

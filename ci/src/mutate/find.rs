@@ -120,10 +120,11 @@ impl Visit<'_> for Finder<'_> {
     }
 
     fn visit_arm(&mut self, arm: &syn::Arm) {
-        match &arm.guard {
-            Some((_, guard)) if fixed_value(guard) == Some(false) => return,
-            Some((_, guard)) => self.negate(guard),
-            None => {}
+        if let syn::Pat::Guard(syn::PatGuard { guard, .. }) = &arm.pat {
+            if fixed_value(guard) == Some(false) {
+                return;
+            }
+            self.negate(guard);
         }
         visit::visit_arm(self, arm);
     }

@@ -13,7 +13,7 @@ pub fn host_and_port(address: &str) -> Option<(String, u16)> {
         _ => false,
     };
     let port = parts.next().filter(|transport| *transport == "tcp").and_then(|_| parts.next())?;
-    Some((host.to_owned(), port.parse().ok()?)).filter(|_| is_valid)
+    is_valid.then_some((host.to_owned(), port.parse().ok()?))
 }
 
 /// Formats a socket address as a multiaddr.

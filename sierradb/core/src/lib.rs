@@ -52,6 +52,10 @@ mod segment;
 mod store;
 mod verify;
 
+// Only the benchmarks use it, so Cargo would report it as unused.
+#[cfg(feature = "bench")]
+use criterion as _;
+
 pub use append::waiters::PendingAppend;
 pub use base::error::{AppendError, InvalidTransaction, OpenError, ReadError};
 pub use base::event::{

@@ -38,7 +38,7 @@ async fn append(env: NodeEnv, answered: &RefCell<Events>) {
     let beginning = BootstrapMode::Together { nodes: 5, factor: 5, cluster: 1 };
     let options = NodeOptions::new("/data".into(), options(), beginning);
     let node = Node::start(env.io.clone(), env.link.clone(), options).await.expect("it starts");
-    for number in 0_u16.. {
+    for number in 0..=u16::MAX {
         let event_id = Uuid::from_u64_pair(node.id().0.into(), number.into());
         if let Ok(result) = node.append_events(event(event_id, number % BUCKETS)).await {
             let place = (result.partition_id.get(), result.first_partition_sequence);

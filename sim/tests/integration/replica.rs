@@ -73,11 +73,11 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 fn notes_of(bytes: &[u8]) -> Notes {
-    let note = |slot: &[u8]| {
+    let note = |slot: &[u8; NOTE_BYTES]| {
         let (note, check) = slot.split_at(8);
         (number(note) == !number(check)).then(|| number(note))
     };
-    bytes.chunks_exact(NOTE_BYTES).filter_map(note).collect()
+    bytes.as_chunks::<NOTE_BYTES>().0.iter().filter_map(note).collect()
 }
 
 fn as_frame<'a>(notes: impl IntoIterator<Item = &'a u64>) -> Bytes {
@@ -100,7 +100,7 @@ async fn keep_notes(env: NodeEnv, bug: Bug, counted: &RefCell<Notes>) {
             () = env.stop.cancelled() => return,
             event = env.link.recv() => {
                 if let LinkEvent::Frame { body, .. } = event {
-                    observed.add(body.chunks_exact(8).map(number)).await;
+                    observed.add(body.as_chunks::<8>().0.iter().map(|it| number(it))).await;
                 }
                 if bug == Bug::WaitsAnew {
                     next_turn = turn();

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     fn sent(search: &Search) -> Option<Search> {
-        let bytes = postcard::to_extend(&WireSearch::from(search), Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&WireSearch::from(search)).unwrap();
         postcard::from_bytes::<WireSearch>(&bytes).unwrap().into_search()
     }
 

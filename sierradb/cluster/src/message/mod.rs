@@ -30,8 +30,8 @@ pub(crate) use read::{ReadReply, ReadRequest, WireRange};
 pub use report::{CopyBytes, MoveProgress, MoveStage};
 pub(crate) use report::{DiskProblems, LeaderReport, NodeReport, ReplicaReport};
 pub(crate) use rpc::{
-    AppendId, EntryParts, Envelope, LogSample, LogTail, RepairCall, RequiredRole, Rpc,
-    WireAppendError, WireAppendResult,
+    AppendId, EntryParts, Envelope, EnvelopeError, LogSample, LogTail, RepairCall, RequiredRole,
+    Rpc, WireAppendError, WireAppendResult,
 };
 pub(crate) use welcome::JoinDetails;
 pub use welcome::{JoinInfo, VisitedNode};

@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn matches_are_encoded_as_in_0_6_0() {
         let matches = WireMatches { events: Vec::new(), next: 7, has_more: true, trimmed: 2 };
-        let bytes = postcard::to_extend(&ReadReply::Matches(matches), Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&ReadReply::Matches(matches)).unwrap();
         assert_eq!(bytes, [5, 0, 7, 1, 2]);
     }
 }

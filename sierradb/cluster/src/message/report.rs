@@ -186,14 +186,14 @@ mod tests {
             corrupt: vec![2],
         };
         let middle = (old.clone(), new.log_bytes.clone());
-        let bytes = postcard::to_extend(&middle, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&middle).unwrap();
         let without =
             NodeReport { disk: DiskProblems::default(), corrupt: Vec::new(), ..new.clone() };
         assert_eq!(postcard::from_bytes(&bytes), Ok(without.clone()));
-        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&old).unwrap();
         let without = NodeReport { log_bytes: BTreeMap::new(), ..without };
         assert_eq!(postcard::from_bytes(&bytes), Ok(without));
-        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&new).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(old));
         assert_eq!(postcard::from_bytes(&bytes), Ok(middle));
         assert_eq!(postcard::from_bytes(&bytes), Ok(new));

@@ -25,6 +25,17 @@ pub(crate) struct Envelope {
     pub(crate) content: Rpc,
 }
 
+/// The reason why bytes are not an [`Envelope`].
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum EnvelopeError {
+    #[error("the lengths at the end of the message are missing or wrong")]
+    Lengths,
+    #[error("the message has transactions, but is not an append")]
+    UnexpectedTransactions,
+    #[error(transparent)]
+    Content(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, !>),
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a message is encoded or handled at once")]
 pub(crate) enum Rpc {
@@ -497,8 +508,8 @@ impl Envelope {
             _ => Bytes::new(),
         };
         let answers = if let Rpc::Appended(answers) = &self.content { answers.len() } else { 0 };
-        let out = Vec::with_capacity(ENVELOPE_BYTES + answers * APPENDED_BYTES);
-        let mut rest = postcard::to_extend(&self, out).expect("every envelope can be encoded");
+        let mut rest = Vec::with_capacity(ENVELOPE_BYTES + answers * APPENDED_BYTES);
+        postcard::to_extend(&self, &mut rest).expect("every envelope can be encoded");
         if clock_ns > 0 && self.content.carries_clock() {
             rest.extend(clock_ns.to_le_bytes());
         }
@@ -514,19 +525,19 @@ impl Envelope {
         whole.freeze()
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, postcard::Error> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
         Self::decode_with_clock(bytes).map(|(envelope, _)| envelope)
     }
 
     /// Decodes a message, and returns it with the sender's order clock, or 0 if there is none.
-    pub(crate) fn decode_with_clock(bytes: &Bytes) -> Result<(Self, u64), postcard::Error> {
+    pub(crate) fn decode_with_clock(bytes: &Bytes) -> Result<(Self, u64), EnvelopeError> {
         let parts = bytes.split_last_chunk::<TRAILER_BYTES>().and_then(|(before, end)| {
             let mut end = end.as_slice();
             let lens = [end.get_u32_le(), end.get_u32_le()].map(usize::try_from);
             let [Ok(len), Ok(whole)] = lens else { return None };
             Some((before, before.len().checked_sub(len).filter(|_| whole == bytes.len())?))
         });
-        let (before, start) = parts.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        let (before, start) = parts.ok_or(EnvelopeError::Lengths)?;
         let (mut envelope, mut rest): (Self, _) =
             postcard::take_from_bytes(before.get(start..).unwrap_or_default())?;
         let clock_ns = rest.try_get_u64_le().ok().filter(|_| envelope.content.carries_clock());
@@ -534,7 +545,7 @@ impl Envelope {
             Rpc::Append { transactions, .. } | Rpc::AppendIf { transactions, .. } => {
                 *transactions = bytes.slice(..start);
             }
-            _ if start > 0 => return Err(postcard::Error::DeserializeBadEncoding),
+            _ if start > 0 => return Err(EnvelopeError::UnexpectedTransactions),
             _ => {}
         }
         Ok((envelope, clock_ns.unwrap_or(0)))

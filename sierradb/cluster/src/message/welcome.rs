@@ -178,8 +178,7 @@ impl JoinInfo {
     /// # Panics
     /// Does not panic in practice, because plain data always serializes.
     pub fn encode(&self) -> Vec<u8> {
-        self.table
-            .append_trailer(postcard::to_extend(self, Vec::new()).expect("a welcome is plain data"))
+        self.table.append_trailer(postcard::to_vec(self).expect("a welcome is plain data"))
     }
 
     /// Decodes a welcome. Returns `None` if it is invalid.
@@ -232,7 +231,7 @@ mod tests {
     fn welcome_messages_are_wire_compatible_with_release_0_5() {
         let new = join_info(table(3, 3), 99);
         let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
-        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&old).unwrap();
         assert_eq!(JoinInfo::decode(&bytes), Some(JoinInfo { details: None, ..new.clone() }));
         assert_eq!(postcard::from_bytes(&new.encode()), Ok(old));
     }

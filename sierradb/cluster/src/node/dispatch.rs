@@ -21,7 +21,7 @@ use crate::base::{node_index, node_of};
 use crate::message::raft::decode_next as take_message;
 use crate::message::transactions::{decode_all, decode_conditional};
 use crate::message::{
-    Envelope, Greeting, NODE_ID_TAKEN, NodeReport, RepairCall, ReplicaReport, Rpc,
+    Envelope, EnvelopeError, Greeting, NODE_ID_TAKEN, NodeReport, RepairCall, ReplicaReport, Rpc,
 };
 use crate::peers::{BOOT_WENT_BACK, CallId, NOT_SAVED, PeerTrust};
 use crate::read::SMALL_REPLY_BYTES;
@@ -107,7 +107,7 @@ impl NodeParts {
         peer: NodeId,
         epoch: LinkEpoch,
         body: &Bytes,
-    ) -> Result<Envelope, postcard::Error> {
+    ) -> Result<Envelope, EnvelopeError> {
         let (envelope, clock_ns) = Envelope::decode_with_clock(body)?;
         if trust.is_trusted(peer, epoch) && !mutant!(self.cx.io, forwarded_without_clock) {
             self.cx.database.raise_order_clock(clock_ns);

@@ -152,9 +152,9 @@ mod tests {
         let new = NodeOptions::new("/data".into(), Default::default(), beginning).greeting(&record);
         let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
         let old = (incarnation, boot, lives, members, String::new(), true, sequel);
-        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&old).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().into_protocol_0()));
-        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&new).unwrap();
         assert_eq!(
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
             (Ok(old), Ok(new))
@@ -168,12 +168,12 @@ mod tests {
         let beginning = BootstrapMode::Alone { factor: 3 };
         let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
         options.zone = Zone::try_from("d".to_owned()).ok();
-        let bytes = postcard::to_extend(&options.greeting(&record), Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&options.greeting(&record)).unwrap();
         let new: Greeting = postcard::from_bytes(&bytes).unwrap();
         assert_eq!((new.table(), new.zone()), (record.table, options.zone.as_ref()));
         let Greeting { incarnation, boot, lives, members, sequel, extras, .. } = new.clone();
         let old = (incarnation, boot, lives, members, String::new(), true, sequel, extras);
-        let old = postcard::to_extend(&old, Vec::new()).unwrap();
+        let old = postcard::to_vec(&old).unwrap();
         assert!(bytes.starts_with(&old));
         assert_eq!(postcard::from_bytes(&old), Ok(Greeting { zones: None, ..new }));
     }

@@ -365,9 +365,9 @@ mod tests {
             ..greeting(1, &[9])
         };
         let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
-        let bytes = postcard::to_extend(&old, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&old).unwrap();
         assert_eq!(postcard::from_bytes(&bytes), Ok(greeting(1, &[9])));
-        let bytes = postcard::to_extend(&new, Vec::new()).unwrap();
+        let bytes = postcard::to_vec(&new).unwrap();
         assert_eq!(
             (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
             (Ok(old), Ok(new))

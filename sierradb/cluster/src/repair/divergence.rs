@@ -233,7 +233,7 @@ impl Repairer {
             RemoteLog::new(self, node, bucket_id, RequiredRole::Leader { term: leader.term });
         let logs = LogPair(&handle.log, &remote);
         let suspect = suspect.map(|range| *range.start()..=committed.min(*range.end()));
-        let ranges = suspect.into_iter().chain([committed..=committed]);
+        let ranges = suspect.into_iter().chain(std::iter::once(committed..=committed));
         for range in ranges.filter(|range| !range.is_empty() && *range.end() >= FIRST_INDEX) {
             if let Comparison::Differs(index) = logs.compare_committed(range).await {
                 return CheckResult::Differs(index);

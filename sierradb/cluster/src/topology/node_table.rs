@@ -209,7 +209,7 @@ impl NodeTable {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.append_trailer(postcard::to_extend(self, Vec::new()).expect("a table is plain data"))
+        self.append_trailer(postcard::to_vec(self).expect("a table is plain data"))
     }
 
     /// Decodes the table from the log entry with index `version`.
@@ -219,13 +219,14 @@ impl NodeTable {
     }
 
     /// Appends the zones and the names, if there are any, to an encoding that contains this table.
-    pub(crate) fn append_trailer(&self, bytes: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn append_trailer(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         let appended = match (&self.zones, self.names.is_empty()) {
-            (None, true) => Ok(bytes),
-            (zones, true) => postcard::to_extend(zones, bytes),
-            (zones, false) => postcard::to_extend(&(zones, &self.names), bytes),
+            (None, true) => Ok(()),
+            (zones, true) => postcard::to_extend(zones, &mut bytes),
+            (zones, false) => postcard::to_extend(&(zones, &self.names), &mut bytes),
         };
-        appended.expect("zones and names are plain data")
+        appended.expect("zones and names are plain data");
+        bytes
     }
 
     /// Returns this table with the zones and the names in `trailer`, or `None` if they are invalid.

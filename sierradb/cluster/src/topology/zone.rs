@@ -85,7 +85,7 @@ pub(crate) mod tests {
         let invalid =
             ["", "-", "a b", "a\r\n", "zürich", &"z".repeat(64)].map(|it| (it.to_owned(), false));
         for (name, is_valid) in valid.into_iter().chain(invalid) {
-            let bytes = postcard::to_extend(&name, Vec::new()).unwrap();
+            let bytes = postcard::to_vec(&name).unwrap();
             assert_eq!(postcard::from_bytes::<Zone>(&bytes).is_ok(), is_valid, "{name}");
             assert_eq!(Zone::try_from(name).is_ok(), is_valid);
         }

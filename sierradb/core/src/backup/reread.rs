@@ -121,7 +121,7 @@ impl<O: Origin> BackupRun<'_, O> {
         for (place, round) in round.plan(&all, now_ms, self.allowance()) {
             let Some((job, segment)) = jobs.get(place).zip(all.get(place)) else { continue };
             let last = if round.next == 0 { (0, 0) } else { id(job) };
-            turns.push((Some(*job).filter(|_| !segment.is_new), Some((last, round.since_ms))));
+            turns.push(((!segment.is_new).then_some(*job), Some((last, round.since_ms))));
         }
         if turns.is_empty() && !is_changed {
             return Ok(());

@@ -32,9 +32,7 @@ impl OrderClock {
 
     pub(crate) fn next(&self, wall_ns: u64) -> u64 {
         let after = |last: u64| (last + 1).max(wall_ns).min(MAX_TIMESTAMP_NS);
-        let (Ok(last) | Err(last)) =
-            self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| Some(after(last)));
-        after(last)
+        after(self.0.update(Ordering::SeqCst, Ordering::SeqCst, after))
     }
 }
 

@@ -223,8 +223,8 @@ pub(crate) async fn may_have_data(
 /// Returns the number of leading zero bytes, rounded down to a multiple of `STEP` unless all bytes are zero.
 pub(crate) fn leading_zero_steps(bytes: &[u8]) -> u64 {
     // Compare large blocks first: `==` on arrays compares words, and most input is all zeros.
-    let blocks = bytes.chunks_exact(ZERO_BLOCK).take_while(|block| **block == [0; ZERO_BLOCK]);
-    let skipped = blocks.count() * ZERO_BLOCK;
+    let (blocks, _) = bytes.as_chunks::<ZERO_BLOCK>();
+    let skipped = blocks.iter().take_while(|block| **block == [0; ZERO_BLOCK]).count() * ZERO_BLOCK;
     let rest = bytes.get(skipped..).unwrap_or_default();
     let steps = rest.chunks(STEP).position(|step| step.iter().any(|byte| *byte != 0));
     let len = steps.map_or(bytes.len(), |steps| skipped + steps * STEP);

@@ -65,7 +65,6 @@ impl From<String> for ServeError {
 }
 
 /// The entry point of the `sierradb` binary.
-#[must_use]
 pub fn main() -> ExitCode {
     let words: Vec<_> = std::env::args_os().collect();
     let flags = hints::parse_flags(&words).unwrap_or_else(|error| error.exit());

@@ -5,6 +5,7 @@
 //! its own requests and replies. A single-node server leads all buckets, so a service uses the same code with and
 //! without a cluster.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -147,10 +148,10 @@ impl Coordinator {
         request: &impl Serialize,
     ) -> Result<Option<T>, Refusal> {
         let Some(node) = self.database.node() else { return Ok(None) };
-        let internal = |error: postcard::Error| errors::internal(&error.to_string());
-        let request = postcard::to_allocvec(&(service, request)).map_err(internal)?;
+        let internal = |error: &dyn Display| errors::internal(&error.to_string());
+        let request = postcard::to_vec(&(service, request)).map_err(|it| internal(&it))?;
         let reply = Box::pin(node.call_coordinator(peer, request.into())).await;
-        reply.map(|reply| postcard::from_bytes(&reply).map_err(internal)).transpose()
+        reply.map(|reply| postcard::from_bytes(&reply).map_err(|it| internal(&it))).transpose()
     }
 
     /// Sends a request to all connected nodes, and waits at most `wait` for their replies, which it ignores.
@@ -208,11 +209,9 @@ mod tests {
 
     #[test]
     fn optional_trailing_message_field_is_backward_and_forward_compatible() {
-        let [old, new] = [
-            postcard::to_allocvec(&7_u64),
-            postcard::to_allocvec(&(7_u64, TrailingField(Some(9_u64)))),
-        ]
-        .map(Result::unwrap);
+        let [old, new] =
+            [postcard::to_vec(&7_u64), postcard::to_vec(&(7_u64, TrailingField(Some(9_u64))))]
+                .map(Result::unwrap);
         let read = |bytes| {
             postcard::from_bytes::<(u64, TrailingField<u64>)>(bytes).map(|it| (it.0, it.1.0))
         };

@@ -231,8 +231,7 @@ async fn start_on_port(
     let joined = opened.join_until(io.net().wrap_link(links.clone()), &attempt);
     let meanwhile = async {
         if let Some(welcome) = &to_replace {
-            return Box::pin(named::request_replacement(io, config, cluster, &links, welcome))
-                .await;
+            Box::pin(named::request_replacement(io, config, cluster, &links, welcome)).await;
         }
         if is_founding {
             Box::pin(named::end_of_founding(io, &links, port.discovery_timeout())).await;
@@ -243,7 +242,7 @@ async fn start_on_port(
     let joined = tokio::select! {
         biased; // only the first branch ends
         joined = joined => joined,
-        never = meanwhile => match never {},
+        never = meanwhile => never,
     };
     drop(links);
     let node = match joined.map_err(StartError::from) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use postcard::to_allocvec;
+use postcard::to_vec;
 use sierradb_io::Fut;
 
 use super::shared::Shared;
@@ -19,12 +19,12 @@ impl sierradb_cluster::Coordinator for Shared {
                     Ok(vec![0, 0]) // the encoding of `Ok(Outcome::Done)` in this service
                 }
                 [GROUPS_SERVICE, it @ ..] => {
-                    to_allocvec(&groups::handle_request(&self.groups, it).await)
+                    to_vec(&groups::handle_request(&self.groups, it).await)
                 }
                 [REMOVAL_SERVICE, it @ ..] => {
-                    to_allocvec(&removal::handle_request(&self.removals, it).await)
+                    to_vec(&removal::handle_request(&self.removals, it).await)
                 }
-                [GRACE_SERVICE, ..] => to_allocvec(&removal::local_grace_reply(&self.removals)),
+                [GRACE_SERVICE, ..] => to_vec(&removal::local_grace_reply(&self.removals)),
                 _ => Ok(Vec::new()),
             };
             // If encoding failed, send an empty reply, which the requesting node reports as an internal error.

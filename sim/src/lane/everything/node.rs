@@ -256,7 +256,7 @@ impl Node {
                 machine.should_run.set(false);
             }
             let failure = result.err().unwrap_or_else(|| "it exited as a removed node".to_owned());
-            return Some(failure).filter(|_| machine.status.get() == MemberStatus::Member);
+            return (machine.status.get() == MemberStatus::Member).then_some(failure);
         }
         if self.is_up() && self.process.has_booted.get() && !self.host.is_up() {
             // The host went down by itself, so its scheduled crash point was reached.

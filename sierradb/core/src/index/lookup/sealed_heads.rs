@@ -123,7 +123,7 @@ impl SegmentSet {
         self.heads.begin_segment(segment);
         let pages = pages.iter().flat_map(|pages| pages.chunks(PAGE_LEN));
         for page in pages.filter_map(|page| entries(page, Section::Streams).ok()) {
-            for bytes in page.chunks_exact(Section::Streams.entry_len()) {
+            for bytes in page.as_chunks::<{ Section::Streams.entry_len() }>().0 {
                 let (hash, entry) = decode_stream(bytes, Format::V2);
                 self.heads.refresh(hash, entry.check, entry.versions().end);
             }

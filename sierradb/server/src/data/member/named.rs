@@ -6,7 +6,6 @@
 //! - A node joins as a new member only if the committed node table does not have its name.
 //! - The replicas of a removed node are deleted only after its own cluster has answered without it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use sierradb::Database;
@@ -287,7 +286,7 @@ pub(super) async fn request_replacement(
     cluster: &ClusterConfig,
     links: &Links,
     welcome: &JoinInfo,
-) -> Infallible {
+) -> ! {
     let (node, mut round, mut told) = (welcome.node().0 - 1, 0, String::new());
     tracing::info!(
         "cluster.auto_replace is set, so this node asks to replace node {node} by itself"

@@ -97,7 +97,7 @@ impl HttpServer {
 
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
         let slots = ConnectionSlots::new(MAX_CONNECTIONS);
-        for number in 1.. {
+        for number in 1..=u64::MAX {
             let Ok((stream, _)) = listener.accept().await else {
                 self.io.sleep(ACCEPT_PAUSE).await;
                 continue;

@@ -238,7 +238,7 @@ impl MembershipRun {
     fn start_mode(&self, own: NodeId, is_member: bool) -> Option<BootstrapMode> {
         let (Scenario { sizes, founders, spec, .. }, operator) =
             (&self.scenario, self.operator.borrow());
-        let fate = Some(&operator.failure_stage).filter(|_| self.victim() == Some(own));
+        let fate = (self.victim() == Some(own)).then_some(&operator.failure_stage);
         let (is_founder, factor) = (own.0 <= (*founders).into(), sizes.factor);
         let welcome = match fate {
             Some(FailureStage::Dead) => return None,

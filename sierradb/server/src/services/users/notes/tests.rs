@@ -21,7 +21,7 @@ fn written_users_are_read_back_from_a_bounded_number_of_log_records() {
             // Round 150 makes a change that is too large for one transaction.
             let (name, text) =
                 line(&format!("u{}", random.below(8)), if round == 150 { 4_000 } else { 2 });
-            let text = Some(text).filter(|_| round == 150 || random.below(3) > 0);
+            let text = (round == 150 || random.below(3) > 0).then_some(text);
             match &text {
                 Some(text) => model.insert(name.clone(), text.clone()),
                 None => model.remove(&name),
