@@ -88,7 +88,7 @@ pub(crate) fn render_rows(label: &str, rows: &[&Row], source: &ListSource) -> Ma
                 @let stream = Link::to_stream("stream", &row.stream, row.key);
                 tr id={ "row-" (row.place.track) "-" (row.place.position) } {
                     td.time { (time(row.time_ms)) }
-                    @if has_streams { td.stream { a href=(stream) title=(row.stream) aria-label=(row.stream) { (stream_id(&row.stream)) } } }
+                    @if has_streams { td.stream { a href=(stream) title=(row.stream) { (stream_id(&row.stream)) } } }
                     td.number.version { (count(row.version)) }
                     td.event { a href=(stream.with_page("event").with("version", row.version)) title=(row.name) { (user_text(&row.name)) } }
                     td.preview {

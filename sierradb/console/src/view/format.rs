@@ -65,12 +65,15 @@ pub(crate) fn user_text(text: &str) -> Markup {
 }
 
 /// Like [`user_text`], but a narrow column shortens a long id in the middle, because ids can differ at either end.
+///
+/// The enclosing link needs the id as its `title`. Screen readers get that instead of the two parts, which they would
+/// read as two words.
 pub(crate) fn stream_id(text: &str) -> Markup {
     // Text in other scripts stays whole, because a split could break its letters or its direction.
     let is_plain = text.bytes().all(|it| it.is_ascii_graphic() || it == b' ');
     match text.split_at_checked(text.len().saturating_sub(ID_TAIL_LEN)) {
         Some((head, tail)) if is_plain && head.len() > ID_TAIL_LEN => {
-            html! { bdi.split { span { (head) } (tail) } }
+            html! { bdi.split aria-hidden="true" { span { (head) } (tail) } }
         }
         _ => user_text(text),
     }
