@@ -26,8 +26,7 @@ const MEMBERS_SEEDS: u64 = 12;
 /// Regression seeds for the embedded-store simulation (`Lane::Disk`), each with the bug that it exposed. New seeds must
 /// be found whenever the simulation's parameters or workload change. Bugs too rare to find again have unit tests in
 /// core's `creation.rs`.
-const FIXED: [(u64, &str); 13] = [
-    (0xe8f3_d360, "a check expected restarted founders to meet while their only seed was cut off"),
+const FIXED: [(u64, &str); 12] = [
     (0x2195_e184, "a check took a segment with an outdated index file for sealed"),
     (0xe90f_ba56, "the header of an empty segment was zeroed, and a failed sync lost the zeros"),
     (0x2809_463e, "a check blamed the store for the sync of a write that was already in flight"),
@@ -66,7 +65,9 @@ const FIXED_MEMBERS: [(u64, &str); 2] = [
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 18] = [
+const FIXED_SERVERS: [(u64, &str); 20] = [
+    (0x4a29_1401, "five founders took turns at asking their seeds, and so never all met"),
+    (0xe8f3_d360, "a check expected restarted founders to meet while their only seed was cut off"),
     (0x93dc_eef1, "PARK failed with READERR while the leader was repairing its copy of a note"),
     (0x8f95_40ed, "the model counted a voter whose promotion could not be committed"),
     (0x1395_dadd, "restore --accept-hole failed to redact a segment that ended with zeros"),

@@ -234,7 +234,7 @@ async fn start_on_port(
             Box::pin(named::request_replacement(io, config, cluster, &links, welcome)).await;
         }
         if is_founding {
-            Box::pin(named::end_of_founding(io, &links, port.discovery_timeout())).await;
+            Box::pin(named::end_of_founding(io, cluster, &links, port.discovery_timeout())).await;
             attempt.cancel();
         }
         std::future::pending().await

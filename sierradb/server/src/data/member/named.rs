@@ -267,12 +267,32 @@ impl Bootstrapper<'_> {
     }
 }
 
-/// Returns when a founder should stop waiting for the others and ask its seeds again: another founder can restart with a
-/// restored directory, or a cluster can appear.
-pub(super) async fn end_of_founding(io: &Io, links: &Links, discovery_timeout: Duration) {
+/// Returns when a founder should stop waiting for the others and start over: another founder can restart with a restored
+/// directory, or a cluster can appear.
+///
+/// The founder keeps its links while it asks its seeds. Otherwise the founders could take turns at being away, and never
+/// all meet.
+pub(super) async fn end_of_founding(
+    io: &Io,
+    cluster: &ClusterConfig,
+    links: &Links,
+    discovery_timeout: Duration,
+) {
+    let own = Candidate { founder: cluster.founder_index, directory: DirectoryState::Empty };
     let is_member = |call: &ForeignDial| matches!(call, ForeignDial::ForMember { .. });
-    let call = io.timeout(discovery_timeout + FOUNDING_ATTEMPT, links.wait_foreign_dial(is_member));
-    if let Some(ForeignDial::ForMember { from, .. }) = call.await {
+    let call = loop {
+        let call = links.wait_foreign_dial(is_member);
+        if let Some(call) = io.timeout(discovery_timeout + FOUNDING_ATTEMPT, call).await {
+            break call;
+        }
+        let survey = Survey::take(links, cluster).await;
+        if !survey.members.is_empty()
+            || survey.decide(own, cluster.count) != Decision::FoundTogether
+        {
+            return;
+        }
+    };
+    if let ForeignDial::ForMember { from, .. } = call {
         tracing::warn!(
             "WRONG_CLUSTER: not creating a cluster, because the node at {from} belongs to another one or has other fixed settings. If its cluster is abandoned, stop that node. To enter its cluster, add that address to cluster.seeds. Otherwise correct the settings and empty the new data directory of the node that had wrong ones, or give each cluster its own cluster.secret"
         );
