@@ -42,6 +42,8 @@ pub(super) struct ServerHistory {
     /// The server boot to which the latest entry in `spans` belongs.
     boot: u64,
     disk: Option<u32>,
+    /// The number of a disk that came with an old users file, and the lists that replace `AclState::own` for that disk.
+    old_users: Option<(u32, Vec<Vec<String>>)>,
     /// The users file as the server last read or wrote it. `None` if a change has an unknown outcome.
     stored: Option<UsersFile>,
     /// The user tables that the users file may contain after a crash. `None` if they are unknown.
@@ -148,14 +150,14 @@ impl AclState {
 
     /// Returns whether `lines` could result from a new node copying the users in `source`: they equal either `source`
     /// itself, or `source` merged with the node's own users.
-    fn is_copy(&self, lines: &[String], source: &[String]) -> bool {
+    fn is_copy(lines: &[String], source: &[String], own: &[Vec<String>]) -> bool {
         let is_merged = |own: &Vec<String>| {
             // If both define a user, the node's own line overrides the line from `source`.
             let by_name: BTreeMap<_, _> =
                 source.iter().chain(own).map(|line| (line.split(' ').nth(1), line)).collect();
             by_name.into_values().eq(lines)
         };
-        lines == source || self.own.iter().any(is_merged)
+        lines == source || own.iter().any(is_merged)
     }
 
     fn anonymous_bound(&self, ctx: &RunContext) -> AnonymousAccess {
@@ -198,8 +200,12 @@ impl AclState {
             let name = &machine.name;
             format!("{name} serves with {lines:?}, but its cluster has the access {floor:?}")
         })?;
-        let is_known_copy =
-            self.sources.as_ref().is_none_or(|all| all.iter().any(|it| self.is_copy(&lines, it)));
+        let old = server.old_users.take().filter(|it| Some(it.0) == server.disk);
+        let own = old.as_ref().map_or(&self.own, |it| &it.1);
+        let is_known_copy = self
+            .sources
+            .as_ref()
+            .is_none_or(|all| all.iter().any(|it| Self::is_copy(&lines, it, own)));
         require(is_known_copy, "rights", "copy", || {
             format!("the new node {} has the users {lines:?}, which no node had", machine.name)
         })
@@ -245,7 +251,26 @@ impl AclState {
     }
 }
 
+/// A new node keeps the users in its own users file. If that file lets `default` log in without a password, the node may
+/// have to remove `nopass`. Returns the users after that.
+fn closed(lines: &[String]) -> Vec<String> {
+    lines.iter().map(|line| line.replace("user default on nopass", "user default on")).collect()
+}
+
 impl AclModel {
+    /// Records the users file with which a removed node is about to join again.
+    pub fn expect_old_users(&self, ctx: &RunContext, number: usize) {
+        let machine = ctx.fleet.machine(number);
+        if let Some(model) = self.model.borrow_mut().as_mut()
+            && let Some(server) = model.servers.get_mut(number)
+            && let Some(image) = machine.host.current_image(&model.setup.path)
+            && let Ok(file) = model.setup.load_file(Some(&image))
+        {
+            let own = acl_list(&file.users().cloned().collect());
+            server.old_users = Some((machine.disk_changes.get(), vec![closed(&own), own]));
+        }
+    }
+
     /// Initialises the users model on the first call, and returns the `auth` settings.
     pub fn init(&self, ctx: &RunContext) -> Rc<AuthSettings> {
         let new = || {
@@ -256,13 +281,10 @@ impl AclModel {
             let tables: Vec<UserTable> = files.into_iter().filter_map(load).collect();
             let first_access =
                 tables.first().map_or(AnonymousAccess::Unlimited, AnonymousAccess::from_users);
-            // A new node keeps the users in its own users file. If that file lets `default` log in without a password,
-            // the node only removes `nopass`.
-            let closed = |line: &String| line.replace("user default on nopass", "user default on");
             let mut sources: Vec<Vec<String>> = tables.iter().map(acl_list).collect();
             let file = sources.first().filter(|_| settings.files.contains_key(&setup.path));
-            let own = file.map(|own| vec![own.clone(), own.iter().map(closed).collect()]);
-            sources.extend(sources.first().map(|own| own.iter().map(closed).collect()));
+            let own = file.map(|own| vec![own.clone(), closed(own)]);
+            sources.extend(sources.first().map(|own| closed(own)));
             // A node that joins before `ACL SHARE` has no users file, unless it needs one to restrict access.
             let first = tables.into_iter().take(if settings.is_new_database { 1 } else { 2 });
             let first = first.filter(|it| AnonymousAccess::from_users(it) == first_access);

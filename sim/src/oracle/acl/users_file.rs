@@ -147,7 +147,7 @@ impl UsersFile {
         if text.trim().is_empty() { format!("{FIRST_COMMENT}\n") } else { text }
     }
 
-    fn users(&self) -> impl Iterator<Item = &(String, User)> {
+    pub(super) fn users(&self) -> impl Iterator<Item = &(String, User)> {
         self.lines.iter().filter_map(|line| line.user.as_ref())
     }
 

@@ -109,6 +109,7 @@ pub(super) async fn scale_up(operator: &mut Operator<'_>, volume: OldVolume) -> 
     }
     operator.begin_changes().await?;
     install_files(machine, &volume.files);
+    operator.env.ctx.acl.expect_old_users(&operator.env.ctx, volume.machine);
     let old = machine.cluster_record().remove("incarnation");
     machine.may_rejoin.set(true);
     machine.launch.set(StartMode::Join(0));
