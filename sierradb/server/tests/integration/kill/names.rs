@@ -146,6 +146,23 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
 }
 
 #[test]
+fn a_waiting_founder_starts_over_if_another_returns_with_events() {
+    let mut single = Unit::new(&[], &[]).started();
+    call(&single, "EAPPEND orders Placed");
+    let mut units = pods::<2>(2, &[]);
+    // The second founder answers, but is its own only seed. So the first one begins to found, and cannot finish.
+    let (flags, own) = (units[1].flags.clone(), units[1].multiaddr());
+    *units[1].flags.last_mut().unwrap() = own;
+    units[1].start().logs("waiting for founder 0");
+    units[0].start().logs("waiting for the first start");
+
+    std::fs::rename(single.kill().dir(), units[1].kill().dir()).unwrap();
+    units[1].flags = flags;
+    units[1].start().logs(READY);
+    until(|| units[0].ask(&[], "ESVER orders") == Some(Reply::Number(0)));
+}
+
+#[test]
 fn founders_may_have_run_as_single_servers_without_events() {
     let mut units = pods::<3>(3, &[]);
     for (unit, buckets) in units.iter_mut().zip(["2", "2", "8"]) {
