@@ -220,7 +220,7 @@ impl<'a> Bootstrapper<'a> {
             ),
             ForeignNode::Unauthenticated => (
                 "answers but fails the handshake",
-                "Check that the seed is a cluster address, and that both nodes have the same cluster.secret",
+                "If this lasts, check that the seed is a cluster address, and that both nodes have the same cluster.secret",
             ),
         };
         format!(

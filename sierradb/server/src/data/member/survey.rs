@@ -113,7 +113,7 @@ impl Survey {
         answer: Result<Visited, ProbeError>,
     ) -> Result<(), &'static str> {
         const OF_CLUSTER: &str = "has met an existing cluster, or a founder with other fixed settings. Correct those, or start the members of that cluster. Only if it is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one";
-        const UNKNOWN: &str = "answers but fails the handshake. Check that the seed is a cluster address, and that both nodes have the same cluster.secret";
+        const UNKNOWN: &str = "answers but fails the handshake. If this lasts, check that the seed is a cluster address, and that both nodes have the same cluster.secret";
         let (index, state) = match answer {
             Ok(Visited::Own) | Err(ProbeError::Unreachable(_)) => return Ok(()),
             Err(_) => return Err(UNKNOWN),
