@@ -228,6 +228,7 @@ fn turmoil_builder(spec: &RunSpec) -> turmoil::Builder {
         .min_message_latency(ms(settings.latency_min_ms))
         .max_message_latency(ms(settings.latency_max_ms))
         .tcp_capacity(65_536)
+        .ephemeral_ports(10_000..=u16::MAX) // turmoil never frees the port of a refused connection
         .fail_rate(0.0)
         .enable_random_order();
     builder
