@@ -104,8 +104,9 @@ pub(super) struct FoundPoint {
 pub(super) struct LogTimes {
     first_event_ns: Option<u64>,
     last_ns: u64,
-    /// The time of the last trim of events whose content the backup lacks.
-    content_from_ns: u64,
+    /// The position of the last trim of events whose content the backup lacks. Its time alone does not order it, because
+    /// other buckets can have transactions with the same time.
+    content_from: Option<Position>,
     /// The number of events that were copied before the newest snapshot was taken.
     earlier_events: u64,
     /// The later events that lack their content. The note that has trimmed them can be newer than the backup.
@@ -127,7 +128,7 @@ impl LogTimes {
     pub(super) fn finish(&mut self, trims: &TrimReplay) {
         self.recently_dropped.subtract(&trims.state.collect_events(|it| it.trimmed.clone()));
         if !self.recently_dropped.is_empty() {
-            self.content_from_ns = u64::MAX;
+            self.content_from = Some(RestorePoint::TimeMs(u64::MAX).limit());
         }
     }
 
@@ -146,16 +147,23 @@ impl LogTimes {
         }
         for removal in removals(frame, log.partition_count()) {
             if matches!(removal, Removal::Trim(targets) if trims.lacks_visible(&targets)) {
-                self.content_from_ns = time_ns;
+                self.content_from = Some(first_position(frame, time_ns));
             }
         }
     }
 }
 
+/// Returns the position of the first event of `frame`, whose append time is `time_ns`.
+fn first_position(frame: &Frame, time_ns: u64) -> Position {
+    let partition = PartitionId::new(frame.header.partition);
+    Position { time_ns, partition, sequence: frame.header.first_sequence }
+}
+
 /// Returns the range of a backup whose logs were read to their ends, or `None` if it is empty.
 pub(super) fn restore_range(mirror: &Mirror<'_>, logs: &[LogTimes]) -> Option<RestoreRange> {
     let first_ns = logs.iter().filter_map(|it| it.first_event_ns).min()?;
-    let first_ms = logs.iter().map(|it| it.content_from_ns).fold(first_ns, u64::max) / NANOS_PER_MS;
+    let trims = logs.iter().filter_map(|it| it.content_from);
+    let first_ms = trims.map(|it| it.time_ns).fold(first_ns, u64::max) / NANOS_PER_MS;
     let mut last_ms = last_complete_ms(mirror, logs);
     for log in logs.iter().filter(|it| it.is_cut_off) {
         last_ms = last_ms.min((log.last_ns / NANOS_PER_MS).saturating_sub(1));
@@ -220,7 +228,7 @@ pub(super) async fn find_point(
             && !mutant!(scan.reader.log.io, point_lacks_content)
         {
             scan.read_rest().await?;
-            let is_dropped = scan.times.content_from_ns > limit.time_ns || scan.times.is_cut_off;
+            let is_dropped = scan.times.content_from > Some(limit) || scan.times.is_cut_off;
             refusal = is_dropped.then_some(PointError::ContentDropped);
         }
     }
@@ -302,10 +310,9 @@ impl<'a> LogScan<'a> {
         let mut is_at_start = true;
         while let Some(frame) = self.next_frame(on_read).await? {
             if let Some(time_ns) = append_time_ns(&frame) {
-                let (partition, sequences) = (frame.header.partition, frame.header.first_sequence);
-                let (partition, sequences) =
-                    (PartitionId::new(partition), sequences..frame.header.next_sequence());
-                let is_early = Position { time_ns, partition, sequence: sequences.start } <= limit;
+                let first @ Position { partition, .. } = first_position(&frame, time_ns);
+                let sequences = first.sequence..frame.header.next_sequence();
+                let is_early = first <= limit;
                 let is_event = is_early && !has_notes(&frame, partition_count);
                 is_at_start &= has_feature_notes(&frame, partition_count);
                 if !is_early && !is_at_start {
