@@ -13,7 +13,7 @@ use crate::index::lookup::sources::SealedSegments;
 use crate::index::lookup::{CorruptLocation, SegmentSet, Segments};
 use crate::index::memory::live::LiveIndex;
 use crate::index::memory::recent_frames::RecentFrames;
-use crate::segment::file::ActiveSegment;
+use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::tolerant_read::OnUnreadable;
 
 /// The state in which recovery would find a bucket.
@@ -79,12 +79,21 @@ pub(crate) async fn find_intact_prefix(
 ) -> Result<Option<IntactPrefix>, OpenError> {
     let (state, mut walk) = replay_read_only(io, bucket_id, settings).await?;
     let damages = passed.into_iter().chain(walk.corruption.take());
-    let Some(corruption) = damages.min_by_key(|corruption| corruption.segment) else {
+    let Some(mut corruption) = damages.min_by_key(|corruption| corruption.segment) else {
         return Ok(None);
     };
     let own = walk.spans.iter().find(|span| span.header.number == corruption.segment);
-    let header =
+    let mut header =
         own.map_or_else(|| walk.reconstruct_header(corruption.segment), |span| span.header);
+    // Only the last segment of a log may be empty, so an empty one before the corruption has lost its frames too.
+    let mut headers = walk.spans.iter().map(|span| span.header);
+    if let Some(empty) =
+        headers.find(|it| it.first_index == header.first_index && it.number < header.number)
+    {
+        let cause = "the segment has no frames".to_owned();
+        corruption = CorruptLocation { segment: empty.number, offset: FIRST_FRAME_OFFSET, cause };
+        header = empty;
+    }
     let mut known_sequences: Vec<_> = walk.partitions().zip(walk.next_sequences()).collect();
     let live = std::mem::take(&mut walk.live).into_iter();
     let (live, lost): (Vec<_>, Vec<_>) = live.partition(|it| it.file.number < corruption.segment);

@@ -165,7 +165,18 @@ fn corrupt_segment_header_discards_that_segment_and_later_ones() {
 
 #[test]
 fn repair_begins_at_a_truncated_segment_even_if_the_next_header_is_corrupt() {
-    sierradb_io::sim::run(0, |host| async move {
+    repair_truncated_segment(true);
+}
+
+#[test]
+fn repair_leaves_no_empty_segment_in_the_middle_of_the_log() {
+    repair_truncated_segment(false);
+}
+
+/// Repairs a log whose first segment has lost all frames, and whose second one has a corrupt header. Only the checkpoint
+/// of the first one shows how long it was.
+fn repair_truncated_segment(has_checkpoint: bool) {
+    sierradb_io::sim::run(0, move |host| async move {
         let (io, dir) = (host.boot(), Path::new("/data"));
         let stream = StreamId::new("s").unwrap();
         let fill = async |count| {
@@ -186,7 +197,9 @@ fn repair_begins_at_a_truncated_segment_even_if_the_next_header_is_corrupt() {
         let checkpoint = read("0000000001.ckp").await;
         fill(7).await;
         // The first segment is full but not sealed yet, and loses all of its frames.
-        replace("0000000001.ckp", checkpoint).await;
+        if has_checkpoint {
+            replace("0000000001.ckp", checkpoint).await;
+        }
         io.remove_if_present(&file(dir, "0000000001.idx")).await.unwrap();
         replace("0000000001.seg", read("0000000001.seg").await.slice(..4096)).await;
         let mut second = read("0000000002.seg").await.to_vec();
@@ -194,11 +207,19 @@ fn repair_begins_at_a_truncated_segment_even_if_the_next_header_is_corrupt() {
         replace("0000000002.seg", second.into()).await;
 
         let report = crate::verify(&io, dir, Default::default(), &mut |_| {}).await.unwrap();
-        assert_eq!(report.findings[0].segment, Some(1), "{report:?}");
+        assert_eq!(
+            report.findings[0].segment,
+            Some(if has_checkpoint { 1 } else { 2 }),
+            "{report:?}"
+        );
         let loss = find_hole_loss(&io, dir, 0).await.unwrap();
         accept_hole(&io, dir, &loss).await.unwrap();
         let again = find_hole_loss(&io, dir, 0).await;
         assert!(matches!(again, Err(RepairError::LogSound { .. })), "{again:?}");
+        let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+        let (mirror, pace) = (Path::new("/mirror"), crate::backup::Pace::default());
+        let copied = crate::backup::back_up(&io, &mut db.clone(), mirror, pace, &mut |_| {}).await;
+        assert_eq!(copied.unwrap().added.events, 22);
         assert_eq!((loss.segment, loss.offset), (1, 4096));
     });
 }
