@@ -14,7 +14,7 @@ fn startup_and_shutdown_log_the_documented_lines() {
     let dir = &TestDir::new();
     let process = Process::start(dir, &[]);
     let log = process.start_log();
-    assert_eq!(log[0], "INFO sierradb: SierraDB 0.8.0, data directory ./data");
+    assert_eq!(log[0], "INFO sierradb: SierraDB 0.9.0, data directory ./data");
     assert_eq!(
         log[1],
         "INFO sierradb_cluster: recalculating partition assignments with 1 active nodes"
@@ -184,7 +184,7 @@ fn help_and_version_exit_with_0() {
     ] {
         assert!(text.contains(flag), "{flag} is missing in {text}");
     }
-    assert_eq!(run(dir, "--version").exits(0).stdout, "sierradb 0.8.0\n");
+    assert_eq!(run(dir, "--version").exits(0).stdout, "sierradb 0.9.0\n");
 }
 
 #[test]
