@@ -3,6 +3,7 @@
 
 mod cli;
 mod contract;
+mod contract_programs;
 mod examples;
 mod follow;
 mod foreign;

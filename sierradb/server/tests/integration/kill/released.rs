@@ -12,6 +12,8 @@
 //! `fixtures/released-0.7.0` has all that too, and compressed segments, the paused group `reminders` with lanes and a delay,
 //! a pruned backup, and zones. `s3` is a backup in object storage, and `onekey` a database with the key rule `single`.
 //!
+//! `fixtures/released-0.8.0` has the same parts, members with names, and in `followed` a continuous backup.
+//!
 //! In each, `events.jsonl` is what that version dumped.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +41,7 @@ const FIRST_RELEASE: &str = "released-1.0";
 const SECOND_RELEASE: &str = "released-0.5.0";
 const THIRD_RELEASE: &str = "released-0.6.0";
 const FOURTH_RELEASE: &str = "released-0.7.0";
+const FIFTH_RELEASE: &str = "released-0.8.0";
 
 fn fixture(release: &str, name: &str) -> Vec<u8> {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(release);
@@ -132,15 +135,22 @@ fn upgrade_from_0_7_0_keeps_consumer_groups_retention_rules_and_users() {
 }
 
 #[test]
-fn a_database_of_0_7_0_keeps_its_single_key() {
-    let dir = &TestDir::new();
-    unpack(FOURTH_RELEASE, "onekey.tar.zst", dir);
-    run(dir, "verify onekey").exits(0);
-    let process = start_node(&dir.join("onekey"), &SETTINGS).ready();
-    assert_eq!(dump(process.addr).len(), 100);
-    assert!(Connection::open(process.addr).unwrap().ask("EAPPEND other Added").is_ok());
-    let keys = dump(process.addr).into_values().map(|it| it["partition_key"].to_string());
-    assert_eq!(keys.collect::<BTreeSet<_>>().len(), 1);
+fn upgrade_from_0_8_0_keeps_consumer_groups_retention_rules_and_users() {
+    keeps_groups_rules_and_users(FIFTH_RELEASE);
+}
+
+#[test]
+fn databases_of_0_7_0_and_0_8_0_keep_their_single_key() {
+    for release in [FOURTH_RELEASE, FIFTH_RELEASE] {
+        let dir = &TestDir::new();
+        unpack(release, "onekey.tar.zst", dir);
+        run(dir, "verify onekey").exits(0);
+        let process = start_node(&dir.join("onekey"), &SETTINGS).ready();
+        assert_eq!(dump(process.addr).len(), 100);
+        assert!(Connection::open(process.addr).unwrap().ask("EAPPEND other Added").is_ok());
+        let keys = dump(process.addr).into_values().map(|it| it["partition_key"].to_string());
+        assert_eq!(keys.collect::<BTreeSet<_>>().len(), 1);
+    }
 }
 
 fn keeps_groups_rules_and_users(release: &str) {
@@ -154,7 +164,7 @@ fn keeps_groups_rules_and_users(release: &str) {
     assert!(groups.contains("mailer"), "{groups}");
     let mut client = Connection::open(process.addr).unwrap();
     assert!(matches!(client.ask("EGROUP PARKED mailer"), Reply::List(it) if it.len() == 1));
-    if release == FOURTH_RELEASE {
+    if release != THIRD_RELEASE {
         let info = client.ask("EGROUP INFO reminders");
         assert!(info.number("lanes") > 1 && info.number("delay") > 0, "{info:?}");
         assert!(groups.contains("'reminders' is paused"), "{groups}");
@@ -192,12 +202,17 @@ fn a_search_by_prefix_uses_the_secondary_indexes_of_0_6_0_and_upgrades_them() {
 }
 
 #[test]
-fn backups_from_releases_0_6_0_and_0_7_0_can_be_verified_and_restored() {
-    for release in [THIRD_RELEASE, FOURTH_RELEASE] {
+fn backups_from_releases_0_6_0_to_0_8_0_can_be_verified_and_restored() {
+    for (release, name) in [
+        (THIRD_RELEASE, "backup"),
+        (FOURTH_RELEASE, "backup"),
+        (FIFTH_RELEASE, "backup"),
+        (FIFTH_RELEASE, "followed"),
+    ] {
         let dir = &TestDir::new();
-        unpack(release, "backup.tar.zst", dir);
-        assert!(run(dir, "backup backup --check").exits(0).stdout.contains(", good\n"));
-        run(dir, "restore backup restored").exits(0);
+        unpack(release, &format!("{name}.tar.zst"), dir);
+        assert!(run(dir, &format!("backup {name} --check")).exits(0).stdout.contains(", good\n"));
+        run(dir, &format!("restore {name} restored")).exits(0);
         has_all(release, start_node(&dir.join("restored"), &GROWN_SETTINGS).ready().addr);
     }
 }
@@ -300,6 +315,11 @@ fn cluster_from_release_0_7_0_restarts_on_new_ports_and_serves_all_events() {
     grown_cluster_serves_all_events(FOURTH_RELEASE);
 }
 
+#[test]
+fn cluster_from_release_0_8_0_restarts_on_new_ports_and_serves_all_events() {
+    grown_cluster_serves_all_events(FIFTH_RELEASE);
+}
+
 fn grown_cluster_serves_all_events(release: &str) {
     let site = Site::new();
     unpack(release, "cluster.tar.zst", &site.root);
@@ -310,9 +330,11 @@ fn grown_cluster_serves_all_events(release: &str) {
     let seeds = site.addrs.map(multiaddr)[..3].join(",");
     let settings = [&GROWN_SETTINGS[..], &[("SIERRA_CLUSTER_SEEDS", &seeds)]].concat();
     let start = |node| {
-        let zone =
-            (release == FOURTH_RELEASE).then(|| ("SIERRA_NODE_ZONE", ["z0", "z1", "z2"][node]));
-        site.begin(node, &[&settings, zone.as_slice()].concat())
+        let has_zones = [FOURTH_RELEASE, FIFTH_RELEASE].contains(&release);
+        let zone = has_zones.then(|| ("SIERRA_NODE_ZONE", ["z0", "z1", "z2"][node]));
+        let name = (release == FIFTH_RELEASE)
+            .then(|| ("SIERRA_NODE_NAME", ["db-0", "db-1", "db-2"][node]));
+        site.begin(node, &[&settings, zone.as_slice(), name.as_slice()].concat())
     };
     let nodes = [0, 1, 2].map(start).map(Process::ready);
     nodes.iter().rev().take(search_size(1, 3)).for_each(|node| has_all(release, node.addr));
@@ -320,7 +342,9 @@ fn grown_cluster_serves_all_events(release: &str) {
 
 #[test]
 fn released_backups_can_be_restored_with_more_buckets() {
-    for release in &[FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE][..search_size(1, 3)] {
+    for release in
+        &[FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE][..search_size(1, 4)]
+    {
         let dir = &TestDir::new();
         unpack(release, "backup.tar.zst", dir);
         run(dir, "restore backup 3 --buckets 3").exits(3).says("only these counts: 2, 4, 8.");

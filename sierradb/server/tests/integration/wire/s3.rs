@@ -117,9 +117,18 @@ fn use_backup(s3: &Provider) {
 
 #[test]
 fn a_backup_that_release_0_7_0_wrote_to_s3_is_restored_with_all_events() {
+    restores_all_events("released-0.7.0");
+}
+
+#[test]
+fn a_backup_that_release_0_8_0_wrote_to_s3_is_restored_with_all_events() {
+    restores_all_events("released-0.8.0");
+}
+
+fn restores_all_events(release: &str) {
     let Some(s3) = Provider::minio() else { return };
     let fixture = |name| {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released-0.7.0");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(release);
         zstd::decode_all(std::fs::File::open(dir.join(name)).unwrap()).unwrap()
     };
     for entry in tar::Archive::new(&*fixture("s3.tar.zst")).entries().unwrap() {
