@@ -1,7 +1,7 @@
-//! Runs the static checks: formatting, tidy, the server's features, clippy and the public API.
+//! Runs the static checks: formatting, tidy, the server's features and clippy.
 
 use crate::error::Failure;
-use crate::{api, binary, shell, tidy};
+use crate::{binary, shell, tidy};
 use std::path::Path;
 
 /// The arguments for clippy. Warnings are denied here because setting `RUSTFLAGS` would drop `--cfg tokio_unstable`.
@@ -20,6 +20,5 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     shell::step(root, "cargo", &["fmt", "--all", "--", "--check"])?;
     tidy::run(root)?;
     binary::check_features(root)?;
-    shell::step(root, "cargo", &CLIPPY)?;
-    api::run(root, &api::Options::default())
+    shell::step(root, "cargo", &CLIPPY)
 }

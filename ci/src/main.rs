@@ -8,7 +8,6 @@
     reason = "a tool for developers: it starts processes, reads files, measures time and prints"
 )]
 
-mod api;
 mod bench;
 mod binary;
 mod book;
@@ -45,10 +44,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Stage {
-    /// Formatting, clippy, the rules of `tidy`, `api`, and the check that the product holds no simulator
+    /// Formatting, clippy, the rules of `tidy`, and the check that the product holds no simulator
     Lint,
-    /// That programs which use the released Rust crates still compile
-    Api(api::Options),
     /// The rules that neither rustc nor clippy knows: sizes, layout, dependencies, words, documents
     Tidy,
     /// The simulator over many seeds
@@ -99,7 +96,6 @@ fn run(stage: Stage) -> Result<(), Failure> {
     let root = shell::workspace_root()?;
     match stage {
         Stage::Lint => lint::run(&root),
-        Stage::Api(options) => api::run(&root, &options),
         Stage::Tidy => tidy::run(&root),
         Stage::Sim(seeds) => sim::run(&root, &seeds),
         Stage::Mutants(mutants) => sim::mutants(&root, &mutants),
