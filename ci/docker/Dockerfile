@@ -15,8 +15,9 @@ COPY --from=build /out/sierradb /usr/local/bin/sierradb
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --chmod=755 ci/docker/entrypoint.sh /usr/local/bin/
 WORKDIR /app
-# Unlike SIERRA_DIR, this does not override a configuration file.
+# Unlike SIERRA_ variables, these do not override a configuration file.
 ENV SIERRADB_DEFAULT_DIR=/app/data
+ENV SIERRADB_DEFAULT_CLIENT_ADDRESS=0.0.0.0:9090
 VOLUME /app/data
 EXPOSE 9090
 # The server runs as PID 1. It starts no child processes, and shuts down gracefully on SIGTERM.

@@ -1,6 +1,8 @@
 #!/bin/sh
 # Runs sierradb as its own user. Docker creates the folder of `-v ./data:/app/data` as root, so change its owner first.
 set -eu
+# A published port does not reach the container's loopback address.
+export SIERRADB_DEFAULT_CLIENT_ADDRESS="${SIERRADB_DEFAULT_CLIENT_ADDRESS:-0.0.0.0:9090}"
 dir=${SIERRA_DIR:-/app/data}
 # The default command of images before 0.8.0 used /app/data whatever the settings said. Keep using a database that is
 # there instead of creating an empty one. The server warns if that overrides a setting.

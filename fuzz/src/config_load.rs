@@ -48,6 +48,7 @@ fn configure(sources: &Sources) -> Result<Config, ConfigError> {
     let machine = MachineInfo {
         home: None,
         default_dir: Some(PathBuf::from("/home/db")),
+        default_client_address: None,
         process_id: 1,
         cores: 4,
         memory_bytes: Some(1 << 30),

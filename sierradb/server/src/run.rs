@@ -129,6 +129,9 @@ impl Server {
         if let Some(warning) = openness.filter(|_| is_open(&config)) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
+        if address.ip().is_loopback() && !config.chosen.contains("network.client_address") {
+            tracing::info!(target: "sierradb", "only this machine can connect; to serve others, set a password and --client-address 0.0.0.0:{}", address.port());
+        }
         database.local().set_filter_memory(config.filter_bytes);
         database.local().set_head_memory(config.head_bytes);
         database.local().set_stream_cache_memory(config.stream_bytes);

@@ -14,9 +14,9 @@ use crate::cli::tool::{
 const EXAMPLES: &str = "\
 Examples:
   sierradb --dir ./data
-      Serve the database in ./data on port 9090.
-  sierradb --dir ./data --client-address 127.0.0.1:9091 --log debug
-      Accept only local clients, on port 9091, and log at the debug level.
+      Serve the database in ./data to this machine, on port 9090.
+  SIERRA_AUTH_PASSWORD=change-me sierradb --dir ./data --client-address 0.0.0.0:9090
+      Serve other machines too, and require a password.
   sierradb --config ./sierra.toml
       Read settings from a file. Flags and SIERRA_* variables override it.
   sierradb verify ./data
@@ -97,7 +97,7 @@ pub struct ServeFlags {
     /// Data directory, created if it does not exist [default: ~/.local/share/sierradb/db]
     #[arg(short, long, value_name = "PATH", value_parser = parse_path)]
     pub dir: Option<String>,
-    /// Address to listen on for clients [default: 0.0.0.0:9090]
+    /// Address to listen on for clients; 0.0.0.0:9090 serves other machines too [default: 127.0.0.1:9090]
     #[arg(long, value_name = "HOST:PORT")]
     pub client_address: Option<String>,
     /// Address to listen on for other cluster nodes [default: /ip4/0.0.0.0/tcp/0]

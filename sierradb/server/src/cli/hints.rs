@@ -42,7 +42,7 @@ fn hint_for_error(error: &clap::Error, words: &[OsString]) -> Option<String> {
         return Some(format!("try 'sierradb {tool} --server {server}'"));
     }
     let serve = match flag {
-        "-p" | "--port" => format!("--client-address 0.0.0.0:{}", value(DEFAULT_PORT)),
+        "-p" | "--port" => format!("--client-address 127.0.0.1:{}", value(DEFAULT_PORT)),
         _ if is_address => format!("--client-address {}", with_default_port(value("127.0.0.1"))),
         "--data" | "--data-dir" | "--datadir" | "--db" | "--path" => {
             format!("--dir {}", value("./data"))
@@ -99,9 +99,9 @@ mod tests {
         for (line, meant) in [
             ("sierradb ./data", "sierradb --dir ./data"),
             ("sierradb /var/lib/x", "sierradb --dir /var/lib/x"),
-            ("sierradb --port 9091", "sierradb --client-address 0.0.0.0:9091"),
-            ("sierradb --port=9091", "sierradb --client-address 0.0.0.0:9091"),
-            ("sierradb -p 9091", "sierradb --client-address 0.0.0.0:9091"),
+            ("sierradb --port 9091", "sierradb --client-address 127.0.0.1:9091"),
+            ("sierradb --port=9091", "sierradb --client-address 127.0.0.1:9091"),
+            ("sierradb -p 9091", "sierradb --client-address 127.0.0.1:9091"),
             ("sierradb --bind 127.0.0.1 --dir x", "sierradb --client-address 127.0.0.1:9090"),
             ("sierradb --bind 127.0.0.1:7 --dir x", "sierradb --client-address 127.0.0.1:7'"),
             ("sierradb bench --address 10.0.0.5:7", "sierradb bench --server 10.0.0.5:7'"),

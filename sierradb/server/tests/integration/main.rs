@@ -15,6 +15,7 @@ mod clients;
 mod fair;
 mod full;
 mod kill;
+mod machines;
 mod ports;
 mod process;
 mod references;

@@ -235,6 +235,8 @@ impl Config {
 pub struct MachineInfo {
     /// Data directory to use when none is configured.
     pub default_dir: Option<PathBuf>,
+    /// Client address to use when none is configured, in place of the setting's default.
+    pub default_client_address: Option<String>,
     /// The home directory, which replaces a leading `~` in paths.
     pub home: Option<PathBuf>,
     /// The process id.
@@ -293,6 +295,12 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
         }
     };
     settings.set_default("dir", Value::Text(dir.display().to_string()));
+    if let Some(address) = machine.default_client_address.clone()
+        && !settings.is_explicit("network.client_address")
+    {
+        settings.map.remove("network.client_address");
+        settings.set_default("network.client_address", Value::Text(address));
+    }
     let network = check_network(&settings)?;
     let http_address = settings.text("http.address");
     if let Some(address) = http_address.as_ref().filter(|it| split_address(it).is_none()) {
@@ -485,7 +493,11 @@ fn check_key_rule(settings: &Settings) -> Result<KeyRule, ConfigError> {
 
 fn check_network(settings: &Settings) -> Result<NetworkConfig, ConfigError> {
     let client_address = settings.text("network.client_address").unwrap_or_default();
-    let invalid = || ConfigError(format!("invalid client address: {client_address}"));
+    let invalid = || {
+        ConfigError(format!(
+            "invalid client address: {client_address}; write host:port, such as 127.0.0.1:9090 for this machine, or 0.0.0.0:9090 for all"
+        ))
+    };
     let (host, port) = split_address(&client_address).ok_or_else(invalid)?;
     Ok(NetworkConfig {
         client_host: host.to_owned(),

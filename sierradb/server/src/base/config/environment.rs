@@ -107,6 +107,8 @@ pub fn detect_machine() -> MachineInfo {
     MachineInfo {
         home: home_dir(),
         default_dir: default_dir(),
+        // The Docker image sets this, because a published port does not reach the container's loopback address.
+        default_client_address: std::env::var("SIERRADB_DEFAULT_CLIENT_ADDRESS").ok(),
         process_id: std::process::id(),
         cores: std::thread::available_parallelism()
             .map_or(0, |cores| u64::try_from(cores.get()).unwrap_or(u64::MAX)),

@@ -186,8 +186,9 @@ pub const KEYS: &[Key] = &[
          `cache.*` and `network.output_max_bytes` shrink in proportion. The default is the cgroup \
          limit or the machine's memory, whichever is lower",
     ),
-    key("network.client_address", ValueKind::Text, Some("0.0.0.0:9090")).help(
-        "Address (host:port) on which the server listens for clients. Port 0 picks a free port",
+    key("network.client_address", ValueKind::Text, Some("127.0.0.1:9090")).help(
+        "Address (host:port) on which the server listens for clients. The default serves only this \
+         machine, and `0.0.0.0:9090` serves all. Port 0 picks a free port",
     ),
     key("network.cluster_address", ValueKind::Text, Some("/ip4/0.0.0.0/tcp/0")).help(
         "Address, as a multiaddr, on which the server listens for other nodes. Port 0 picks a \

@@ -3,7 +3,8 @@
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 
-use crate::process::{BINARY, Outcome, Process, TestDir};
+use crate::machines::Machines;
+use crate::process::{BINARY, Outcome, Process, TestDir, command};
 
 const DOCKERFILE: &str = include_str!("../../../../../ci/docker/Dockerfile");
 const ENTRYPOINT: &str = include_str!("../../../../../ci/docker/entrypoint.sh");
@@ -30,13 +31,20 @@ fn entrypoint(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> Comm
     });
     command.current_dir(&**app).env_clear().env("PATH", &**app).env("HOME", &**app);
     command.envs(lines("ENV ").map(|it| it.split_once('=').unwrap()));
-    command.env("SIERRA_NETWORK_CLIENT_ADDRESS", "127.0.0.1:0").envs(variables.iter().copied());
+    command.envs(variables.iter().copied());
+    command
+}
+
+/// Like `entrypoint`, for a server on a free port of this machine.
+fn on_loopback(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> Command {
+    let mut command = entrypoint(app, variables, flags);
+    command.env("SIERRA_NETWORK_CLIENT_ADDRESS", "127.0.0.1:0");
     command
 }
 
 /// Starts and stops the server, and returns its log.
 fn run(app: &TestDir, variables: &[(&str, &str)], flags: &[&str]) -> String {
-    let server = Process::spawn(&mut entrypoint(app, variables, flags)).ready();
+    let server = Process::spawn(&mut on_loopback(app, variables, flags)).ready();
     assert!(server.addr.ip().is_loopback());
     server.log()
 }
@@ -75,5 +83,28 @@ fn a_setting_that_older_images_ignored_does_not_hide_the_database_in_the_volume(
     run(app, &variables, &[]);
     assert_eq!(databases(app), ["variable"]);
     run(app, &[], &[]);
-    Outcome::of(&mut entrypoint(app, &variables, &[])).exits(1).reports("choose one with --dir");
+    Outcome::of(&mut on_loopback(app, &variables, &[])).exits(1).reports("choose one with --dir");
+}
+
+#[test]
+fn other_machines_reach_the_image_but_not_a_plain_server() {
+    let Some(machines) = Machines::new() else { return };
+    let app = &new_container();
+    let ping = |machine, host: &str| {
+        let ping = command(app, &["ping", "--server", &format!("{host}:9090")]);
+        Outcome::of(&mut machines.on(machine, &ping))
+    };
+    let plain = Process::spawn(&mut machines.on(0, &command(app, &["--dir", "./data"]))).ready();
+    assert!(plain.log().contains("only this machine can connect"));
+    ping(0, "127.0.0.1").exits(0);
+    ping(1, Machines::HOSTS[0]).exits(3).reports("failed to connect");
+    plain.stop();
+
+    let image = Process::spawn(&mut machines.on(0, &entrypoint(app, &[], &[]))).ready();
+    ping(1, Machines::HOSTS[0]).exits(0);
+    image.stop();
+
+    app.write("sierra.toml", "network.client_address = '127.0.0.1:9090'");
+    let _configured = Process::spawn(&mut machines.on(0, &entrypoint(app, &[], &[]))).ready();
+    ping(1, Machines::HOSTS[0]).exits(3);
 }

@@ -141,7 +141,10 @@ fn invalid_configuration_exits_with_code_1_and_logs_the_reason() {
             "unknown key 'network.client_adress' in bad.toml; did you mean 'network.client_address'?",
         ),
         (&["-c", "sync.toml"], "too few partitions (32) for 64 buckets"),
-        (&["--client-address", "nonsense"], "invalid client address: nonsense"),
+        (
+            &["--client-address", "nonsense"],
+            "invalid client address: nonsense; write host:port, such as 127.0.0.1:9090 for this machine, or 0.0.0.0:9090 for all",
+        ),
         (
             &["-n", "3", "-i", "3"],
             "node index 3 is out of bounds for count 3 (the first node has index 0)",

@@ -54,9 +54,14 @@ fn invalid_settings_give_exact_error_messages() {
         ("bucket.count = 64", "too few partitions (32) for 64 buckets"),
         ("partition.count = 33", "partition.count 33 is not a multiple of bucket.count 4"),
         ("segment.size_bytes = 1000", "segment size 1000 is too small (minimum: 131072 bytes)"),
-        ("network.client_address = 'nonsense'", "invalid client address: nonsense"),
-        ("network.client_address = ':9090'", "invalid client address: :9090"),
-        ("network.client_address = 'h:99999'", "invalid client address: h:99999"),
+        (
+            "network.client_address = ':9090'",
+            "invalid client address: :9090; write host:port, such as 127.0.0.1:9090 for this machine, or 0.0.0.0:9090 for all",
+        ),
+        (
+            "network.client_address = 'h:99999'",
+            "invalid client address: h:99999; write host:port, such as 127.0.0.1:9090 for this machine, or 0.0.0.0:9090 for all",
+        ),
         (
             "node.count = 3\nnode.index = 3",
             "node index 3 is out of bounds for count 3 (the first node has index 0)",
