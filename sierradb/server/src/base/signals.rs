@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use sierradb_io::Shutdown;
+use sierradb_io::{Io, Shutdown, TaskName};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
@@ -94,6 +94,20 @@ impl Signals {
         })
         .await
     }
+}
+
+/// Returns a token that the first stop signal cancels. A second signal ends the process.
+pub(crate) fn stop_on_signal(io: &Io) -> Shutdown {
+    let stop = Shutdown::new();
+    let on_signal = stop.clone();
+    // Without the handlers, a signal ends the process at once, which the tools survive.
+    let watch = async move {
+        if let Ok(signals) = Signals::install() {
+            signals.watch(on_signal, Arc::default()).await;
+        }
+    };
+    io.spawner().spawn(TaskName { role: "signals", key: 0 }, Box::pin(watch));
+    stop
 }
 
 /// Ignores SIGXFSZ for the rest of the process. A write beyond the file size limit (`ulimit -f`) then fails like a

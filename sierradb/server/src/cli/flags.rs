@@ -97,6 +97,9 @@ pub struct ServeFlags {
     /// Data directory, created if it does not exist [default: ~/.local/share/sierradb/db]
     #[arg(short, long, value_name = "PATH", value_parser = parse_path)]
     pub dir: Option<String>,
+    /// Use the data directory although it was on another disk before, and create a database if it has none
+    #[arg(long)]
+    pub accept_new_disk: bool,
     /// Address to listen on for clients; 0.0.0.0:9090 serves other machines too [default: 127.0.0.1:9090]
     #[arg(long, value_name = "HOST:PORT")]
     pub client_address: Option<String>,

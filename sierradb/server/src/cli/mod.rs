@@ -3,7 +3,7 @@
 //! [`process::main`] parses the [`flags`], with [`hints`] for common mistakes, and runs the server or one subcommand.
 //! [`offline`] (`verify`, and `dump` of a segment file), [`repair`] and [`recover`] work on the files of a stopped server.
 //! The subcommands in [`tool`] are clients of a running server, and [`bundle`] uses both. `output` has the exit codes and the
-//! progress bars that they share.
+//! progress bars that they share, and `known_paths` keeps them from taking a missing disk for a new directory.
 //!
 //! Results go to stdout; errors, warnings and progress go to stderr. Scripts depend on exit codes, JSON output, table columns
 //! and the last line of `verify`, so these must not change.
@@ -24,6 +24,7 @@ pub mod bundle;
 mod console;
 pub mod flags;
 pub mod hints;
+mod known_paths;
 pub mod offline;
 mod output;
 pub mod process;

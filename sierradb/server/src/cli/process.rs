@@ -12,6 +12,7 @@
 //! - Subcommands start no logger. They print to stdout and stderr themselves, and return their own exit codes.
 #![expect(
     clippy::disallowed_methods,
+    clippy::disallowed_types,
     reason = "this module creates the runtime and exits the process"
 )]
 
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use clap::CommandFactory;
 use sierradb_io::os::{self, OsOptions, Syncs};
 use sierradb_io::{Io, Shutdown};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 
 use crate::base::config::{self, Config, ConfigError};
@@ -31,6 +32,7 @@ use crate::base::signals::{self, Signals};
 #[cfg(feature = "console")]
 use crate::cli::console;
 use crate::cli::flags::{Command, Flags, ServeFlags};
+use crate::cli::known_paths::{Content, KnownPath};
 use crate::cli::output::{EXIT_FAILED, fail};
 use crate::cli::sd_notify::{manager_socket, notify_ready};
 use crate::cli::tool::{self, ServerArgs};
@@ -81,8 +83,9 @@ pub fn main() -> ExitCode {
     };
     let wrong =
         |error| ServeError { text: format!("config error: {error}"), is_config_error: true };
-    let Err(failure) =
-        configure(serve_flags).map_err(wrong).and_then(|config| serve(config, serve_flags))
+    let Err(failure) = configure(serve_flags)
+        .map_err(wrong)
+        .and_then(|config| serve_known_dir(config, serve_flags))
     else {
         return ExitCode::SUCCESS;
     };
@@ -138,36 +141,25 @@ fn run_subcommand(command: &Command) -> ExitCode {
     code.map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
+/// Serves, unless the disk of the data directory is missing. That is no error of the configuration, so a service manager retries.
+fn serve_known_dir(config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
+    let dir = KnownPath::new(Content::Database, &config.dir);
+    if !flags.accept_new_disk {
+        dir.check()?;
+    }
+    dir.remember();
+    let served = serve(config, flags);
+    dir.forget_if_unused();
+    served
+}
+
 #[cfg_attr(
     not(feature = "console"),
     expect(unused_variables, reason = "only the console reads `flags`")
 )]
 fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
     exit_on_panic();
-    #[cfg(target_os = "linux")]
-    if config.memory_limit_bytes.is_some_and(|limit| limit < HUGE_PAGES_MIN_BYTES)
-        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
-    {
-        tracing::debug!(%error, "failed to switch off transparent huge pages");
-    }
-    config.cap_clients_by_fd_limit(os::raise_open_files_limit());
-    // With one thread, writes and syncs run inline between requests, so an append never switches threads.
-    let (mut builder, syncs) = match config.serve_threads {
-        1 => (Builder::new_current_thread(), Syncs::AmongTasks),
-        threads => {
-            let mut builder = Builder::new_multi_thread();
-            builder.worker_threads(threads);
-            (builder, Syncs::OnThreads)
-        }
-    };
-    let runtime = builder
-        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
-        .thread_name("worker")
-        .enable_all()
-        .build()
-        .map_err(|error| format!("failed to start worker threads: {error}"))?;
-    let options = OsOptions { read_threads: config.read_threads, syncs };
-    let io = Io::os_on_own_runtime(runtime.handle().clone(), options);
+    let (runtime, io) = server_runtime(&mut config)?;
     #[cfg(feature = "console")]
     let mut console = flags
         .console
@@ -192,6 +184,35 @@ fn serve(mut config: Config, flags: &ServeFlags) -> Result<(), ServeError> {
             is_config_error: error.is_config_error(),
         })
     })
+}
+
+/// Prepares the process for a server, and returns the runtime and the I/O on which that runs.
+pub(super) fn server_runtime(config: &mut Config) -> Result<(Runtime, Io), String> {
+    #[cfg(target_os = "linux")]
+    if config.memory_limit_bytes.is_some_and(|limit| limit < HUGE_PAGES_MIN_BYTES)
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::debug!(%error, "failed to switch off transparent huge pages");
+    }
+    config.cap_clients_by_fd_limit(os::raise_open_files_limit());
+    // With one thread, writes and syncs run inline between requests, so an append never switches threads.
+    let (mut builder, syncs) = match config.serve_threads {
+        1 => (Builder::new_current_thread(), Syncs::AmongTasks),
+        threads => {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(threads);
+            (builder, Syncs::OnThreads)
+        }
+    };
+    let runtime = builder
+        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
+        .thread_name("worker")
+        .enable_all()
+        .build()
+        .map_err(|error| format!("failed to start worker threads: {error}"))?;
+    let options = OsOptions { read_threads: config.read_threads, syncs };
+    let io = Io::os_on_own_runtime(runtime.handle().clone(), options);
+    Ok((runtime, io))
 }
 
 /// Loads the configuration from all sources and starts logging.

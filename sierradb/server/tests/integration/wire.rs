@@ -30,6 +30,7 @@ mod keys;
 mod large;
 mod last_backup;
 mod machine;
+mod mounts;
 mod one_order;
 mod operate;
 mod ordered;

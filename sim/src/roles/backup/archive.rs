@@ -101,7 +101,15 @@ impl Archive {
 
     pub(super) fn args(&self, access: &DatabaseAccess<'_>, keep_ms: Option<u64>) -> BackupArgs {
         let (keep, server) = (keep_ms.map(Duration::from_millis), access.server.clone());
-        BackupArgs { target: self.target(), rate: 0, keep, check: false, follow: false, server }
+        BackupArgs {
+            target: self.target(),
+            rate: 0,
+            keep,
+            check: false,
+            follow: false,
+            accept_new_disk: false,
+            server,
+        }
     }
 
     pub(super) fn console(&self, io: &Io) -> OutputCapture {
@@ -228,6 +236,7 @@ impl Archive {
             at: None,
             accept_hole: false,
             buckets: None,
+            accept_new_disk: false,
         };
         let (io, delay_ms) =
             ((access.boot)(&self.dir.host), rng.chance(1, 2).then(|| rng.below(100)));

@@ -18,7 +18,15 @@ use crate::violation::CheckResult;
 
 pub(super) fn check_args(mirror: &DirView) -> BackupArgs {
     let (target, server) = (mirror.dir.clone(), ServerArgs::default());
-    BackupArgs { target, rate: 32, keep: None, check: true, follow: false, server }
+    BackupArgs {
+        target,
+        rate: 32,
+        keep: None,
+        check: true,
+        follow: false,
+        accept_new_disk: false,
+        server,
+    }
 }
 
 /// Checks that the tool failed with the right error for a mirror that has no usable snapshot.

@@ -184,7 +184,15 @@ impl<'a> Operator<'a> {
     /// Returns the arguments for restoring the current backup into `dir`, without `--accept-hole`.
     pub(super) fn restore_args(&self, dir: &DirView, until: Option<u64>) -> RestoreArgs {
         let (target, dir) = (self.mirror.dir.clone(), dir.dir.clone());
-        RestoreArgs { target, dir, until, at: None, accept_hole: false, buckets: None }
+        RestoreArgs {
+            target,
+            dir,
+            until,
+            at: None,
+            accept_hole: false,
+            buckets: None,
+            accept_new_disk: false,
+        }
     }
 
     /// Returns the arguments for a backup into `target` from a random cluster member.
@@ -199,6 +207,7 @@ impl<'a> Operator<'a> {
             keep: None,
             check: false,
             follow: false,
+            accept_new_disk: false,
             server,
         }
     }

@@ -202,7 +202,15 @@ impl Archive {
             let buckets = buckets.filter(|_| rng.chance(1, 3));
             let restored = DirView::new(&host, format!("/restored/{}", host.boot_count()));
             let (target, dir, at) = (self.target(), restored.dir.clone(), Some(point));
-            let args = RestoreArgs { target, dir, until: None, at, accept_hole: false, buckets };
+            let args = RestoreArgs {
+                target,
+                dir,
+                until: None,
+                at,
+                accept_hole: false,
+                buckets,
+                accept_new_disk: false,
+            };
             let io = (access.boot)(&host);
             let tool = async |console: &OutputCapture| run_restore_on(&io, &args, console).await;
             let output = self.run_tool(&io, LIMIT_MS, tool).await;

@@ -127,6 +127,11 @@ fn default_dir() -> Option<PathBuf> {
     path_from_env("SIERRADB_DEFAULT_DIR").filter(|_| !is_chosen()).or(of_user)
 }
 
+/// Returns the folder for what the programs of this user remember between runs.
+pub(crate) fn state_dir() -> Option<PathBuf> {
+    Some(xdg_base_dir("XDG_STATE_HOME", ".local/state")?.join("sierradb"))
+}
+
 fn xdg_base_dir(variable: &str, below_home: &str) -> Option<PathBuf> {
     path_from_env(variable).or_else(|| Some(home_dir()?.join(below_home)))
 }

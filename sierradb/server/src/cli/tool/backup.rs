@@ -1,6 +1,7 @@
 //! `sierradb backup` and `sierradb restore`.
 
 mod follow;
+mod missing;
 mod progress;
 mod remote;
 #[cfg(feature = "s3")]
@@ -25,8 +26,10 @@ use sierradb_protocol::{KeyRule, Position};
 use self::progress::ProgressDisplay;
 use self::remote::RemoteSource;
 use self::target::BackupTarget;
+use crate::base::signals;
+use crate::cli::known_paths::{Content, KnownPath};
 use crate::cli::output::{
-    EXIT_CORRUPT, EXIT_FAILED, describe_lost_notes, is_notes_partition, write_removal_loss,
+    EXIT_CORRUPT, EXIT_FAILED, describe_lost_notes, fail, is_notes_partition, write_removal_loss,
 };
 use crate::cli::tool::stdio::{Stdio, ToolOutput};
 use crate::cli::tool::time::{format_time, parse_age};
@@ -53,6 +56,9 @@ pub struct BackupArgs {
     /// Verify the whole backup instead of updating it, and list its snapshots and any corrupt files. Needs no server
     #[arg(long, conflicts_with_all = ["server", "rate", "keep", "follow"])]
     pub check: bool,
+    /// Use the directory although it was on another disk before, and begin a new backup if it has none
+    #[arg(long, conflicts_with = "check")]
+    pub accept_new_disk: bool,
     /// The server to connect to
     #[command(flatten)]
     pub server: ServerArgs,
@@ -82,6 +88,9 @@ pub struct RestoreArgs {
     /// [default: the backup's bucket count]
     #[arg(long, value_name = "N")]
     pub buckets: Option<u16>,
+    /// Create the data directory although it was on another disk before
+    #[arg(long)]
+    pub accept_new_disk: bool,
 }
 
 fn parse_point(text: &str) -> Result<RestorePoint, String> {
@@ -102,11 +111,24 @@ fn parse_point(text: &str) -> Result<RestorePoint, String> {
 /// # Errors
 /// Fails if stdout or stderr cannot be written.
 pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
-    let stop = if args.follow { follow::stop_on_signal(io) } else { Shutdown::new() };
-    run_backup_until(io, args, &stop, &Stdio).await
+    let is_written_here = !args.check && target::split_url(&args.target).is_none();
+    let dir = is_written_here.then(|| KnownPath::new(Content::Backup, &args.target));
+    let stop = if args.follow { signals::stop_on_signal(io) } else { Shutdown::new() };
+    if let Some(dir) = dir.as_ref().filter(|_| !args.accept_new_disk) {
+        let warn = |text: &str| writeln!(Stdio.stderr(), "{text}").unwrap_or_default();
+        match stop.run_until_cancelled(missing::check(io, args, dir, &warn)).await {
+            Some(Ok(())) => {}
+            Some(Err(error)) => return report_error(&Stdio, &error, ""),
+            None => return writeln!(Stdio.stderr(), "stopped before the first copy").map(|()| 0),
+        }
+    }
+    dir.iter().for_each(KnownPath::remember);
+    let code = run_backup_until(io, args, &stop, &Stdio).await;
+    dir.iter().for_each(KnownPath::forget_if_unused);
+    code
 }
 
-/// Like [`run_backup`], but prints to `console`.
+/// Like [`run_backup`], but prints to `console`, and does not look at the mount points of this machine.
 ///
 /// # Errors
 /// If writing to the console fails.
@@ -180,10 +202,18 @@ fn advice_for_run(error: &BackupError) -> String {
 /// # Errors
 /// Fails if stdout or stderr cannot be written.
 pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
-    run_restore_on(io, args, &Stdio).await
+    let dir = KnownPath::new(Content::Database, &args.dir);
+    if let (Err(error), false) = (dir.check(), args.accept_new_disk) {
+        return fail(error);
+    }
+    let code = run_restore_on(io, args, &Stdio).await?;
+    if code == 0 {
+        dir.remember();
+    }
+    Ok(code)
 }
 
-/// Like [`run_restore`], but prints to `console`.
+/// Like [`run_restore`], but prints to `console`, and does not look at the mount points of this machine.
 ///
 /// # Errors
 /// If writing to the console fails.

@@ -12,7 +12,8 @@ use tokio::io::AsyncWriteExt;
 
 use crate::cli::flags::{Command as Tool, Flags};
 use crate::cli::output::EXIT_FAILED;
-use crate::cli::tool::{ServerArgs, run_backup, run_bench, run_import};
+use crate::cli::tool::stdio::Stdio;
+use crate::cli::tool::{ServerArgs, run_backup_on, run_bench, run_import};
 use crate::data::resp_client::RespClient;
 
 const HELLO: &[u8] = b"%6\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.4.0\r\n$5\r\nproto\r\n:3\r\n\
@@ -63,7 +64,9 @@ fn backup_import_and_bench_fail_after_30_s_if_the_server_stops_replying() {
             let io = &host.boot();
             let line = format!("sierradb {line} --server {}", paused_server(io).await);
             let seconds = match Flags::parse_from(line.split(' ')).command {
-                Some(Tool::Backup(args)) => seconds_until_failure(io, run_backup(io, &args)).await,
+                Some(Tool::Backup(args)) => {
+                    seconds_until_failure(io, run_backup_on(io, &args, &Stdio)).await
+                }
                 Some(Tool::Import(args)) => seconds_until_failure(io, run_import(io, &args)).await,
                 Some(Tool::Bench(args)) => seconds_until_failure(io, run_bench(io, &args)).await,
                 other => panic!("{other:?}"),

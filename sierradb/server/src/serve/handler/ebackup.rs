@@ -46,7 +46,10 @@ pub(crate) fn cut(caller: &Caller<'_>, kind: CutKind) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
         users::sync_task::flush_to_log(&shared.user_service).await;
-        shared.database.clone().cut(kind).await.map_or_else(error_reply, |it| cut_reply(&it))
+        let cut = shared.database.clone().cut(kind).await;
+        let [(_, plain), (_, followed)] = shared.database.local().backup_reports();
+        let backups = [("last_backup", plain), ("last_followed_backup", followed)];
+        cut.map_or_else(error_reply, |it| cut_reply(&it, backups))
     });
     Work::Read { future, partition: None }
 }
@@ -94,7 +97,7 @@ impl BudgetedRead for BackupRead {
     }
 }
 
-fn cut_reply(Cut { moment, closed, .. }: &Cut) -> Reply {
+fn cut_reply(Cut { moment, closed, .. }: &Cut, backups: [(&'static str, Option<u64>); 2]) -> Reply {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let entries = [
         ("database", Value::Bulk(moment.database.to_string().into())),
@@ -107,9 +110,10 @@ fn cut_reply(Cut { moment, closed, .. }: &Cut) -> Reply {
     let closed = closed
         .iter()
         .flat_map(|it| [("closed_ns", number(it.time_ns)), ("closed_wall", number(it.wall_ms))]);
+    let backups = backups.into_iter().filter_map(|(key, time_ms)| Some((key, number(time_ms?))));
     let entry =
         |(key, value): (&'static str, _)| (Value::Bulk(Bytes::from_static(key.as_bytes())), value);
-    Reply::Value(Value::Map(entries.into_iter().chain(closed).map(entry).collect()))
+    Reply::Value(Value::Map(entries.into_iter().chain(closed).chain(backups).map(entry).collect()))
 }
 
 fn error_reply(error: BackupError) -> Reply {

@@ -1,18 +1,16 @@
 //! Runs `sierradb backup --follow`, and starts it again after every failure that can pass by itself.
 
 use std::io::Write;
-use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb::OpenError;
 use sierradb::backup::{self, BackupError, BackupOptions, Report};
-use sierradb_io::{DiskErrorKind, Io, Mono, ObjectError, Shutdown, TaskName};
+use sierradb_io::{DiskErrorKind, Io, Mono, ObjectError, Shutdown};
 
 use super::progress::ProgressDisplay;
 use super::remote::RemoteSource;
 use super::target::BackupTarget;
 use super::{BackupArgs, advice_for_run, describe_snapshot, report_error};
-use crate::base::signals::Signals;
 use crate::cli::tool::ToolOutput;
 
 /// The pause after the first failure, which doubles up to the second value.
@@ -26,20 +24,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exit code after a failure that a new process can overcome. The package's unit restarts the tool then.
 const EXIT_RESTART: u8 = 1;
-
-/// Returns a token that the first stop signal cancels. A second signal ends the process.
-pub(super) fn stop_on_signal(io: &Io) -> Shutdown {
-    let stop = Shutdown::new();
-    let on_signal = stop.clone();
-    // Without the handlers, a signal ends the process at once, which does not harm the backup.
-    let watch = async move {
-        if let Ok(signals) = Signals::install() {
-            signals.watch(on_signal, Arc::default()).await;
-        }
-    };
-    io.spawner().spawn(TaskName { role: "signals", key: 0 }, Box::pin(watch));
-    stop
-}
 
 /// Follows the database until `stop` is cancelled or a permanent error occurs. Returns the exit code.
 pub(super) async fn run(

@@ -39,6 +39,12 @@ pub(super) struct RemoteSource<'a> {
     warn: &'a (dyn Fn(&str) + Sync),
 }
 
+/// The kinds of backup that have reported to a server.
+pub(super) struct EarlierBackups {
+    pub(super) has_plain: bool,
+    pub(super) has_followed: bool,
+}
+
 impl<'a> RemoteSource<'a> {
     /// Connects to the first of the servers that accepts the connection.
     pub(super) async fn connect(
@@ -82,6 +88,18 @@ impl<'a> RemoteSource<'a> {
             has_failed_to_record: false,
             warned_at: None,
             warn,
+        })
+    }
+
+    /// Asks which backups the server knows of. It takes a snapshot for that, because the user may be permitted nothing else.
+    pub(super) async fn earlier_backups(&mut self) -> Result<EarlierBackups, BackupError> {
+        let kind = if self.is_following { CutKind::NoPause } else { CutKind::Snapshot };
+        let reply = self.request(&cut_request(kind)).await.map_err(to_backup_error)?;
+        let fields = Fields::of(&reply).map_err(|_| unexpected_reply())?;
+        let has = |name| fields.get(name).is_ok();
+        Ok(EarlierBackups {
+            has_plain: has("last_backup"),
+            has_followed: has("last_followed_backup"),
         })
     }
 
@@ -188,11 +206,7 @@ impl Origin for RemoteSource<'_> {
     }
 
     async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
-        let question = match kind {
-            CutKind::NoPause => AnyCommand::EBackupCut(EBackupCut::default()),
-            _ => AnyCommand::Base(Command::EBackup(EBackup::Moment)),
-        };
-        let reply = self.request(&question).await.map_err(to_backup_error)?;
+        let reply = self.request(&cut_request(kind)).await.map_err(to_backup_error)?;
         let mut cut = decode_cut(&reply).map_err(|_| unexpected_reply())?;
         if let Some(closed) = cut.closed.as_mut().filter(|_| mutant!(self.io, closed_by_wall_clock))
         {
@@ -250,6 +264,13 @@ impl Origin for RemoteSource<'_> {
             segment: segment.number().map_err(|_| unexpected_reply())?,
             bytes: bytes.clone(),
         })
+    }
+}
+
+fn cut_request(kind: CutKind) -> AnyCommand {
+    match kind {
+        CutKind::NoPause => AnyCommand::EBackupCut(EBackupCut::default()),
+        _ => AnyCommand::Base(Command::EBackup(EBackup::Moment)),
     }
 }
 

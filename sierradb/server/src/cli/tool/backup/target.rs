@@ -55,7 +55,7 @@ impl<'a> BackupTarget<'a> {
             return Ok(());
         }
         Err(invalid_target(&format!(
-            "{} no longer holds the backup; mount its disk, or restart this command to begin a new backup there",
+            "{} no longer holds the backup; mount its disk, or restart this command with --accept-new-disk to begin a new backup there",
             self.name.display()
         )))
     }
@@ -91,11 +91,11 @@ fn warn(console: &dyn ToolOutput, warning: Option<String>) {
     }
 }
 
-fn split_url(name: &Path) -> Option<(&str, &str)> {
+pub(super) fn split_url(name: &Path) -> Option<(&str, &str)> {
     name.to_str()?.split_once("://").filter(|(scheme, _)| !scheme.contains('/'))
 }
 
-fn invalid_target(text: &str) -> BackupError {
+pub(super) fn invalid_target(text: &str) -> BackupError {
     ObjectError(text.to_owned()).into()
 }
 
