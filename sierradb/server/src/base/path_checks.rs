@@ -20,8 +20,8 @@ const SCHEMES: [&str; 19] = [
 const REMOTE_MESSAGE: &str = "looks like a URL or a remote address";
 const UNEXPANDED_MESSAGE: &str = "has a ~ or a variable that no shell has expanded";
 
-/// Checks a path that the user has given as `what`, and returns a warning if it is only suspicious. A directory that
-/// contains one of `files` is already in use, and is never refused.
+/// Checks a path that the user has given as `what`, and returns a warning if it is suspicious but in use. A directory
+/// that contains one of `files` is in use, and so is any directory whose name could be an ordinary one.
 ///
 /// # Errors
 /// Returns a message that does not repeat the path, because a URL can contain a secret.
@@ -35,7 +35,16 @@ pub(crate) async fn check(
     let warning = |cause| {
         format!("{what} {cause}, but is used literally as a local path; check that you meant this")
     };
-    let Some(cause) = path_error(&text) else { return Ok(path_warning(&text).map(warning)) };
+    let Some(cause) = path_error(&text) else {
+        let Some(cause) = path_doubt(&text) else { return Ok(None) };
+        let dir = if files.is_empty() { path.parent().unwrap_or(path) } else { path };
+        return match io.disk().list(dir).await {
+            Ok(_) => Ok(Some(warning(cause))),
+            Err(_) => {
+                Err(format!("{what} {cause}; if you mean this name, create that directory first"))
+            }
+        };
+    };
     for name in files {
         let opened = io.disk().open(&path.join(name), OpenOptions::READ).await;
         if !opened.is_err_and(|it| it.kind == DiskErrorKind::NotFound) {
@@ -68,14 +77,14 @@ fn path_error(text: &str) -> Option<&'static str> {
 }
 
 /// Recognises paths that can also be ordinary names, such as `nas:orders`.
-fn path_warning(text: &str) -> Option<&'static str> {
+fn path_doubt(text: &str) -> Option<&'static str> {
     let first = text.split('/').next().unwrap_or_default();
-    if first == "." {
+    if text.ends_with(char::is_whitespace) {
+        Some("ends with a space or a line break")
+    } else if first == "." {
         None
     } else if (first.contains(':') && !has_time_of_day(first)) || text.contains(":/") {
         Some(REMOTE_MESSAGE)
-    } else if text.ends_with(char::is_whitespace) {
-        Some("ends with a space or a line break")
     } else {
         ["/~/", "/$", "${", "$("].iter().any(|it| text.contains(it)).then_some(UNEXPANDED_MESSAGE)
     }
@@ -101,10 +110,10 @@ mod tests {
             assert!(path_error(text).is_some(), "{text}");
         }
         for text in ["nas:orders", "10.0.0.1:9000/b", "/mnt/s3://b", "/data/${POD}", "/data\r"] {
-            assert!(path_error(text).is_none() && path_warning(text).is_some(), "{text}");
+            assert!(path_error(text).is_none() && path_doubt(text).is_some(), "{text}");
         }
         for text in ["s3/b", "./s3:/b", "./~", "db@2024-10-18T10:30:00Z", "/a//b:c", ".", "b~"] {
-            assert_eq!(path_error(text).or(path_warning(text)), None, "{text}");
+            assert_eq!(path_error(text).or(path_doubt(text)), None, "{text}");
         }
     }
 }

@@ -138,10 +138,12 @@ pub struct ServeFlags {
     pub seed: Vec<String>,
     /// Discover other nodes on the local network with mDNS [default: true only in a cluster without --seed or --join]
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
     pub mdns: Option<bool>,
     /// Also serve the web console, on 127.0.0.1:9080 or on the given loopback address
     #[cfg(feature = "console")]
     #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = console::DEFAULT_ADDRESS)]
+    #[arg(value_parser = crate::base::config::spelling::parse_listen_address)]
     pub console: Option<std::net::SocketAddr>,
 }
 

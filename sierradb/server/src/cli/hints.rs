@@ -16,6 +16,17 @@ const DEFAULT_PORT: &str = "9090";
 /// Returns clap's error, with a suggestion added for common mistakes.
 pub fn parse_flags(words: &[OsString]) -> Result<Flags, clap::Error> {
     Flags::try_parse_from(words).map_err(|mut error| {
+        // For redis-cli, this names the host. A health check that printed the help instead would always pass.
+        if error.kind() == ErrorKind::DisplayHelp
+            && let Some(host) = flag_value("-h", words)
+            && Flags::command().find_subcommand(&host).is_none()
+        {
+            let port = flag_value("-p", words).unwrap_or_else(|| DEFAULT_PORT.to_owned());
+            let flag = client_subcommand(words)
+                .map_or("--client-address".to_owned(), |tool| format!("{tool} --server"));
+            let text = format!("-h takes no value; try 'sierradb {flag} {host}:{port}'");
+            return Flags::command().error(ErrorKind::UnknownArgument, text);
+        }
         if let Some(hint) = hint_for_error(&error, words) {
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
         }
@@ -37,6 +48,7 @@ fn hint_for_error(error: &clap::Error, words: &[OsString]) -> Option<String> {
         let server = match flag {
             "-p" | "--port" => format!("127.0.0.1:{}", value(DEFAULT_PORT)),
             _ if is_address => with_default_port(value("127.0.0.1")),
+            _ if !flag.starts_with('-') && flag.contains(':') => flag.to_owned(),
             _ => return None,
         };
         return Some(format!("try 'sierradb {tool} --server {server}'"));

@@ -48,6 +48,7 @@ mod retention;
 mod retention_time;
 #[cfg(target_os = "linux")]
 mod s3;
+mod spellings;
 mod surroundings;
 mod table;
 mod threads;

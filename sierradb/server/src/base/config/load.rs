@@ -10,13 +10,10 @@ use serde_json::Value as Json;
 
 use crate::base::config::hints::{self, with_hint};
 use crate::base::config::keys::{self, Key};
+use crate::base::config::spelling;
 use crate::base::config::value::{self, Origin, Setting, Value};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
-
-/// The settings whose values have surrounding whitespace removed. Settings whose names end in `address` are trimmed
-/// too.
-const TRIMMED_KEYS: [&str; 3] = ["cluster.join", "cluster.join_user", "log"];
 
 /// The reason why a configuration was rejected. The server prints the message after the prefix `config error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -134,7 +131,7 @@ pub fn load(sources: &Sources) -> Result<LoadedSettings, ConfigError> {
         }
         loaded.settings.extend(layer);
     }
-    trim_whitespace(&mut loaded);
+    normalize(&mut loaded);
     Ok(loaded)
 }
 
@@ -145,14 +142,20 @@ pub(super) fn empty_file_hint(name: &str) -> &'static str {
     }
 }
 
-/// Removes surrounding whitespace from settings in which it has no meaning, such as addresses. Other text settings only
-/// get a warning, because trimming a path, password or cluster name would change the meaning of existing
-/// configurations.
-fn trim_whitespace(loaded: &mut LoadedSettings) {
+/// Gives addresses one spelling, and removes surrounding whitespace from settings in which it has no meaning. Other text
+/// settings only get a warning, because a file or a flag has delimited their value.
+fn normalize(loaded: &mut LoadedSettings) {
     for (name, Setting { value, origin }) in &mut loaded.settings {
+        if let ("cluster.seeds", Value::List(seeds)) = (*name, &mut *value) {
+            seeds.iter_mut().for_each(|seed| *seed = spelling::multiaddr(seed));
+        }
         let Value::Text(text) = value else { continue };
-        if name.ends_with("address") || TRIMMED_KEYS.contains(name) {
-            *text = text.trim().to_owned();
+        if spelling::is_structured(name) {
+            *text = match *name {
+                "network.client_address" => spelling::client_address(text.trim()),
+                "network.cluster_address" => spelling::multiaddr(text.trim()),
+                _ => text.trim().to_owned(),
+            };
         } else if text.trim() != text && *name != "auth.users" {
             loaded.warnings.push(format!(
                 "{name} in {origin} begins or ends with whitespace, which counts as part of the value"
@@ -298,8 +301,9 @@ fn load_environment(
                 .push(with_hint(warning, hints::unknown_key_hint(&rest).filter(|_| !is_injected)));
             continue;
         };
-        let value =
-            value::parse_text(key, text).map_err(|why| invalid_value_error(key, &why, variable))?;
+        let value = spelling::variable_value(key, text)
+            .and_then(|text| value::parse_text(key, text))
+            .map_err(|why| invalid_value_error(key, &why, variable))?;
         let setting = Setting { value, origin: Origin::Environment(variable.clone()) };
         match found.get(key.name) {
             Some((stronger, _)) if *stronger <= rank => {}

@@ -17,6 +17,7 @@ pub mod keys;
 pub mod load;
 mod memory;
 mod secret_files;
+pub(crate) mod spelling;
 mod tls;
 mod value;
 

@@ -135,9 +135,7 @@ fn describe_expected(key: &Key) -> String {
 }
 
 fn wrong_type_message(key: &Key, text: &str) -> String {
-    // Files for `docker run --env-file` pass quotes on as part of the value.
-    let quotes = || text.starts_with(['"', '\'']).then(|| "remove the quotes".to_owned());
-    with_hint(describe_expected(key), lookalike_char_hint(text.trim()).or_else(quotes))
+    with_hint(describe_expected(key), lookalike_char_hint(text.trim()))
 }
 
 /// Returns `text` as a value unless it is blank. A blank string usually comes from an unset shell variable. Accepting

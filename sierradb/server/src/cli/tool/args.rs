@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use sierradb_protocol::Position;
 
-use crate::base::config::{self, ConfigError, LoadedSettings, Origin, Value};
+use crate::base::config::{
+    self, ConfigError, LoadedSettings, Origin, Value, environment, spelling,
+};
 use crate::cli::flags::ServeFlags;
-use crate::cli::tool::parse_time;
+use crate::cli::tool::time::{parse_seconds, parse_time};
 use crate::data::resp_client::args::ServerArgs;
 
 impl ServerArgs {
@@ -39,10 +41,23 @@ impl ServerArgs {
     /// Returns [`ConfigError`] if the configuration cannot be loaded, or does not identify one node.
     pub fn load_defaults(&mut self) -> Result<(), ConfigError> {
         self.password.take_if(|password| password.is_empty()); // an empty variable counts as unset
+        let variables = environment::prefixed_variables("SIERRA_AUTH")?;
+        for name in ["SIERRA_AUTH__PASSWORD", "SIERRA_AUTH_PASSWORD"] {
+            let found = variables.iter().find(|(it, value)| it == name && !value.is_empty());
+            if let Some((_, value)) = found.filter(|_| self.password_file.is_none())
+                && self.password.get_or_insert_with(|| value.clone()) == value
+            {
+                spelling::require_plain(value)
+                    .map_err(|why| ConfigError(format!("invalid {name}: {why}")))?;
+            }
+        }
         if let Some(path) = &self.password_file {
             self.password = Some(config::read_secret("--password-file", path)?);
         }
-        if self.server.is_some() {
+        if let Some(servers) = &mut self.server {
+            let parse = |it| spelling::server_address(it, self.cacert.is_some());
+            let addresses: Result<Vec<_>, _> = servers.split(',').map(parse).collect();
+            *servers = addresses.map_err(|why| ConfigError(why.to_owned()))?.join(",");
             return Ok(());
         }
         let flags = ServeFlags { config: self.config.clone(), ..ServeFlags::default() };
@@ -110,7 +125,7 @@ pub struct PingArgs {
     #[arg(long, conflicts_with = "alive")]
     pub login_optional: bool,
     /// Fail if the check takes longer than this
-    #[arg(short, long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(short, long, value_name = "SECONDS", default_value_t = 3, value_parser = parse_seconds)]
     pub timeout: u64,
     /// The server to connect to
     #[command(flatten)]
@@ -204,7 +219,7 @@ pub struct BenchArgs {
     #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub pipeline: u32,
     /// Duration of the benchmark
-    #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 10, value_parser = parse_seconds)]
     pub seconds: u64,
     /// Payload size of each event
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]

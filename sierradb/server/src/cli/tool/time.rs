@@ -37,14 +37,29 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
 
 /// Parses a length of time such as `30d`. The unit `m` is refused, because it could mean minutes or months.
 pub(super) fn parse_age(text: &str) -> Result<std::time::Duration, String> {
-    const UNITS: [(&str, u64); 5] =
-        [("s", 1), ("min", 60), ("h", 3_600), ("d", 86_400), ("w", 604_800)];
-    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
-        text.trim().strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(*seconds)
-    });
+    const UNITS: [(&[&str], u64); 5] = [
+        (&["s", "sec", "secs", "second", "seconds"], 1),
+        (&["min", "mins", "minute", "minutes"], 60),
+        (&["h", "hr", "hrs", "hour", "hours"], 3_600),
+        (&["d", "day", "days"], 86_400),
+        (&["w", "week", "weeks"], 604_800),
+    ];
+    let text = text.trim().to_ascii_lowercase();
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let unit = text.strip_prefix(number).unwrap_or_default();
+    let seconds = UNITS.iter().find(|(names, _)| names.contains(&unit));
+    let seconds =
+        seconds.and_then(|(_, it)| number.trim_end().parse::<u64>().ok()?.checked_mul(*it));
     seconds.map(std::time::Duration::from_secs).ok_or_else(|| {
         "write a whole number with the unit s, min, h, d or w, such as 30d".to_owned()
     })
+}
+
+/// Parses a timeout or the length of a run: seconds, or a length of time with its unit.
+pub(super) fn parse_seconds(text: &str) -> Result<u64, String> {
+    let seconds = text.trim().parse().or_else(|_| parse_age(text).map(|it| it.as_secs()));
+    let seconds = seconds.ok().filter(|it| (1..=86_400).contains(it));
+    seconds.ok_or_else(|| "expected 1 to 86400 seconds, such as 5, 30s or 2min".to_owned())
 }
 
 /// Formats a time as ISO 8601 in UTC, which [`parse_time`] accepts.
@@ -148,7 +163,7 @@ mod tests {
     fn an_age_needs_an_unambiguous_unit() {
         let seconds = |text| parse_age(text).ok().map(|it| it.as_secs());
         assert_eq!(
-            ["0s", "5min", "2 h", "30d", "1w"].map(seconds),
+            ["0s", "5min", "2 h", "30 Days", "1w"].map(seconds),
             [0, 300, 7_200, 2_592_000, 604_800].map(Some)
         );
         assert_eq!(

@@ -135,7 +135,7 @@ impl HttpServer {
             return response;
         }
         let server = self.server().upgrade();
-        match (uri.path(), server) {
+        match (uri.path().trim_end_matches('/'), server) {
             ("/livez", _) => text_response(StatusCode::OK, "alive"),
             ("/readyz" | "/caught-up" | "/metrics", None) => {
                 let state = if self.is_removed.load(Ordering::Relaxed) {

@@ -175,20 +175,19 @@ fn a_syntax_error_reports_its_line() {
 }
 
 #[test]
-fn whitespace_is_trimmed_from_addresses_but_reported_in_paths_and_passwords() {
+fn whitespace_is_trimmed_from_addresses_but_reported_in_passwords() {
     let environment = [
         ("SIERRA_HTTP_ADDRESS", " 127.0.0.1:9190\r"),
         ("SIERRA_TLS_ALLOW_PLAIN", "Nobody "),
         ("SIERRA_AUTH_USERS", "user ann on\n"),
         ("SIERRA_AUTH_PASSWORD", "hush\n"),
-        ("SIERRA_DIR", "data "),
     ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let loaded = load(&Sources { environment, ..Sources::default() }).unwrap();
-    let values = ["http.address", "tls.allow_plain", "auth.password", "dir"]
+    let values = ["http.address", "tls.allow_plain", "auth.password"]
         .map(|name| loaded.settings[name].value.to_string());
-    assert_eq!(values, ["127.0.0.1:9190", "nobody", "hush\n", "data "]);
+    assert_eq!(values, ["127.0.0.1:9190", "nobody", "hush\n"]);
     let cause = "begins or ends with whitespace, which counts as part of the value";
-    let places = ["auth.password in SIERRA_AUTH_PASSWORD", "dir in SIERRA_DIR"];
+    let places = ["auth.password in SIERRA_AUTH_PASSWORD"];
     assert_eq!(loaded.warnings, places.map(|place| format!("{place} {cause}")));
 }
