@@ -196,9 +196,10 @@ pub enum Command {
     ///
     /// Exit codes: 0 success, 2 the backup is corrupt, 3 any other failure.
     Restore(RestoreArgs),
-    /// Measure the append throughput and latency of a running server
+    /// Measure the append throughput and latency on this disk, or of a running server
     ///
-    /// The benchmark's events are stored permanently. Run it only against a database that you will discard.
+    /// Without --server or --config, this starts a temporary server in the working directory, and deletes it afterwards. A
+    /// running server keeps the events, so it is refused if it has other streams.
     #[command(after_help = BENCH_EXAMPLES)]
     Bench(BenchArgs),
     /// Check that a running server responds and accepts appends
@@ -338,7 +339,7 @@ impl Command {
         match self {
             Self::Dump(args) => Some(&mut args.server),
             Self::Import(args) => Some(&mut args.server),
-            Self::Bench(args) => Some(&mut args.server),
+            Self::Bench(args) => args.names_server().then_some(&mut args.server),
             Self::Ping(args) => Some(&mut args.server),
             Self::Cluster(args) => Some(args.action.server_args()),
             Self::Group(args) => Some(args.action.server_args()),

@@ -4,6 +4,7 @@ mod advice;
 mod alerts;
 mod append;
 mod backup;
+mod bench;
 mod bundle;
 #[cfg(feature = "tls")]
 mod certificates;

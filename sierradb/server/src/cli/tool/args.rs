@@ -229,6 +229,13 @@ pub struct BenchArgs {
     pub streams: u64,
 }
 
+impl BenchArgs {
+    /// Returns whether the user has chosen a running server.
+    pub(crate) fn names_server(&self) -> bool {
+        self.server.server.is_some() || self.server.config.is_some()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,14 +7,20 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use indicatif::HumanCount;
 use sierradb_io::{Io, Mono};
-use sierradb_protocol::command::{AppendEvent, EAppend};
-use sierradb_protocol::{Command, EventName, StreamId, id};
+use sierradb_protocol::command::{AppendEvent, EAppend, EStreams};
+use sierradb_protocol::reply::{ListedStream, StreamPage};
+use sierradb_protocol::{Command, Cursor, EventName, StreamId, id};
 
 use crate::base::ids::IdGenerator;
 use crate::base::metrics::CommandStats;
+use crate::base::signals::stop_on_signal;
 use crate::cli::output::{EXIT_OK, fail, progress_bar};
-use crate::cli::tool::BenchArgs;
+use crate::cli::tool::bench_server::TemporaryServer;
+use crate::cli::tool::{BenchArgs, ServerArgs};
 use crate::data::resp_client::{RespClient, RespError};
+
+/// Each stream of the benchmark has this prefix and a number.
+const STREAM_PREFIX: &str = "bench-";
 
 /// The maximum width of a histogram bar, in characters.
 const BAR_WIDTH: u64 = 50;
@@ -24,6 +30,48 @@ const BAR_WIDTH: u64 = 50;
 /// # Errors
 /// Fails if stdout or stderr cannot be written.
 pub async fn run_bench(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
+    if args.names_server() {
+        return match find_other_stream(io, &args.server).await {
+            Ok(false) => run_and_print(io, args).await,
+            Ok(true) => fail(format!(
+                "{} has other streams, and would keep the benchmark's events for ever; leave out --server and --config to \
+                 measure a temporary server",
+                args.server.address()
+            )),
+            Err(error) => fail(error),
+        };
+    }
+    let stop = stop_on_signal(io);
+    let server = match TemporaryServer::start(io).await {
+        Ok(server) => server,
+        Err(error) => return fail(error),
+    };
+    let address = Some(server.address.to_string());
+    let args =
+        BenchArgs { server: ServerArgs { server: address, ..ServerArgs::default() }, ..*args };
+    stop.run_until_cancelled(run_and_print(io, &args)).await.unwrap_or_else(|| fail("interrupted"))
+}
+
+/// Returns whether the server has a stream that no benchmark has written.
+async fn find_other_stream(io: &Io, server: &ServerArgs) -> Result<bool, RespError> {
+    let mut peer = RespClient::connect(io, server).await?;
+    let mut cursor = Cursor::default();
+    loop {
+        let request = Command::EStreams(EStreams { cursor, prefix: None, count: Some(1_000) });
+        let Ok(page) = StreamPage::read(&peer.request(&request).await?) else { return Ok(true) };
+        let is_ours = |stream: &ListedStream| {
+            let number = stream.stream_id.strip_prefix(STREAM_PREFIX.as_bytes());
+            number.is_some_and(|it| it.iter().all(u8::is_ascii_digit))
+        };
+        let has_other = !page.streams.iter().all(is_ours);
+        if has_other || !page.has_more {
+            return Ok(has_other);
+        }
+        cursor = page.cursor;
+    }
+}
+
+async fn run_and_print(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
     let stats = CommandStats::new("EAPPEND");
     match measure(io, args, &stats).await {
         Ok(took) => {
@@ -77,7 +125,7 @@ impl Workload<'_> {
         while self.io.clock().now().since(self.start) < whole {
             let sent = self.io.clock().now();
             for _ in 0..self.args.pipeline {
-                let stream = StreamId::new(format!("bench-{}", next % self.args.streams));
+                let stream = StreamId::new(format!("{STREAM_PREFIX}{}", next % self.args.streams));
                 let stream = stream.expect("the stream id is short enough");
                 next += u64::from(self.args.clients);
                 // The stream id has no braces, so its default partition key does not depend on the server's

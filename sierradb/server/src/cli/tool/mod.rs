@@ -15,6 +15,7 @@
 mod args;
 mod backup;
 mod bench;
+mod bench_server;
 mod cluster;
 mod dump;
 mod group;
