@@ -132,7 +132,8 @@ pub enum ParseError {
     #[error("MAP entry {word} names a stream that is not listed before FROM")]
     MapEntryNotSubscribed { word: Quoted },
     #[error(
-        "expected STREAMS, PARTITIONS, KEY or PARTITION_KEY, got {word}: to read a stream, use EREAD STREAMS {word}"
+        "expected STREAMS, PARTITIONS, KEY or PARTITION_KEY, got {word}: to read a stream, use EREAD STREAMS {}",
+        word.to_argument()
     )]
     ReadSources { word: Quoted },
     #[error("invalid cursor {word}: expected 0, or the cursor of an earlier reply")]
@@ -373,13 +374,18 @@ impl fmt::Display for OptionNote {
         match self {
             Self::None => Ok(()),
             Self::DidYouMean(option) => write!(formatter, "; did you mean {option}?"),
-            Self::Payload(word) => write!(formatter, "; did you mean PAYLOAD {word}?"),
+            Self::Payload(word) => {
+                write!(formatter, "; did you mean PAYLOAD {}?", word.to_argument())
+            }
             Self::OneWordTooMany { stream, name, word } => write!(
                 formatter,
                 " (an event name with spaces needs quotes); one stream id comes first, then one event name: \
-                 EAPPEND {name} {word}, or EAPPEND {stream} '{} {}'",
-                name.as_str(),
-                word.as_str()
+                 EAPPEND {} {}, or EAPPEND {} {}",
+                name.to_argument(),
+                word.to_argument(),
+                stream.to_argument(),
+                Quoted::new(format!("{} {}", name.as_str(), word.as_str()).as_bytes())
+                    .to_argument()
             ),
         }
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::limits::QUOTED_MAX_BYTES;
+use crate::printable::{Syntax, quote_word};
 
 /// A client's argument, truncated so that an error message can quote it.
 ///
@@ -19,6 +20,12 @@ impl Quoted {
     /// The text without quotation marks.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The text as an argument of a suggested command. It always has quotation marks.
+    pub fn to_argument(&self) -> String {
+        let word = quote_word(self.as_str(), Syntax::Redis);
+        if word == self.as_str() { self.to_string() } else { word }
     }
 }
 

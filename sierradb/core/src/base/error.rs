@@ -1,11 +1,13 @@
 //! The errors of building a transaction, appending, reading and opening a database.
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sierradb_io::DiskError;
-use sierradb_protocol::{CurrentVersion, EventNameError, ExpectedVersion, FilterError, StreamId};
+use sierradb_protocol::{
+    CurrentVersion, EventNameError, ExpectedVersion, FilterError, StreamId, Syntax, quote_word,
+};
 use uuid::Uuid;
 
 use crate::base::extension::ExtensionError;
@@ -225,7 +227,7 @@ pub enum OpenError {
     #[error("data directory {dir} needs format {needs}, this version reads 1.x", dir = dir.display())]
     Format { dir: PathBuf, needs: String },
     /// The manifest is corrupt, or missing although the directory holds events.
-    #[error("manifest of {dir} is corrupt or missing: {cause}; rebuild it from the segment files with `sierradb repair {dir} --manifest --accept`", dir = dir.display())]
+    #[error("manifest of {dir} is corrupt or missing: {cause}; rebuild it from the segment files with `sierradb repair {word} --manifest --accept`", word = shell_word(dir), dir = dir.display())]
     Manifest { dir: PathBuf, cause: String },
     /// The directory belongs to a cluster node and cannot be opened as a single-node database.
     #[error(
@@ -244,12 +246,12 @@ pub enum OpenError {
     Index { bucket_id: u16, segment: u64, source: Box<dyn std::error::Error + Send + Sync> },
     /// A repair was interrupted and must be run again.
     #[error(
-        "a repair of bucket {bucket_id} was interrupted; finish it with `sierradb repair {dir} --bucket {bucket_id}`", dir = dir.display()
+        "a repair of bucket {bucket_id} was interrupted; finish it with `sierradb repair {word} --bucket {bucket_id}`", word = shell_word(dir)
     )]
     Repairing { dir: PathBuf, bucket_id: u16 },
     /// Segment files that held events are missing.
     #[error(
-        "data directory {dir} is incomplete: the log of bucket {bucket_id} went up to {noted}, but {found}; restore {file} and all later files to {path}, or accept the loss of their events: `sierradb repair {dir} --bucket {bucket_id} --accept-tail-loss`", dir = dir.display(), path = path.display()
+        "data directory {dir} is incomplete: the log of bucket {bucket_id} went up to {noted}, but {found}; restore {file} and all later files to {path}, or accept the loss of their events: `sierradb repair {word} --bucket {bucket_id} --accept-tail-loss`", word = shell_word(dir), dir = dir.display(), path = path.display()
     )]
     Incomplete {
         dir: PathBuf,
@@ -268,7 +270,7 @@ pub enum OpenError {
     #[error("a restore into {dir} was interrupted: run the same `sierradb restore` again", dir = dir.display())]
     Restoring { dir: PathBuf },
     /// The directory is a backup, which must be restored before use.
-    #[error("{dir} is a backup, not a data directory; restore it with `sierradb restore {dir} <new directory>`", dir = dir.display())]
+    #[error("{dir} is a backup, not a data directory; restore it with `sierradb restore {word} <new directory>`", word = shell_word(dir), dir = dir.display())]
     Backup { dir: PathBuf },
     /// A disk operation failed.
     #[error(transparent)]
@@ -280,4 +282,8 @@ pub enum OpenError {
 
 fn describe_location(segment: u64, offset: u64) -> String {
     if segment == 0 { String::new() } else { format!(" segment {segment} at offset {offset}") }
+}
+
+fn shell_word(path: &Path) -> String {
+    quote_word(path.as_os_str().as_encoded_bytes(), Syntax::Shell)
 }

@@ -5,6 +5,7 @@ use std::io::{IsTerminal, Write as _};
 use std::sync::Arc;
 
 use sierradb_io::os::LogOutput;
+use sierradb_protocol::escape_controls;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::filter_fn;
@@ -16,6 +17,9 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::base::config::ConfigError;
 use crate::base::log_filter;
+
+/// The target under which [`log_fatal`] logs.
+const FATAL_TARGET: &str = "sierradb";
 
 /// Whether log lines begin with a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,11 +60,11 @@ pub fn start(filter: &str, times: TimestampMode) -> Result<LogControl, ConfigErr
 /// Reports why the server failed to start. Falls back to stderr if the log filter hides errors, because an exit code
 /// alone explains nothing.
 pub fn log_fatal(text: &str) {
-    if tracing::enabled!(target: "sierradb", Level::ERROR) {
-        tracing::error!(target: "sierradb", "{text}");
+    if tracing::enabled!(target: FATAL_TARGET, Level::ERROR) {
+        tracing::error!(target: FATAL_TARGET, "{text}");
     } else {
         // If stderr is closed, there is nowhere left to report the error.
-        drop(writeln!(std::io::stderr(), "ERROR sierradb: {text}"));
+        drop(writeln!(std::io::stderr(), "ERROR sierradb: {}", escape_controls(text)));
     }
 }
 
@@ -123,8 +127,15 @@ where
             ("", "")
         };
         write!(writer, "{on}{}{off} {}: ", meta.level(), meta.target())?;
-        context.field_format().format_fields(writer.by_ref(), event)?;
-        writeln!(writer)
+        let mut fields = String::new();
+        context.field_format().format_fields(Writer::new(&mut fields), event)?;
+        // Only the reason for a failed start has several lines: it can show a part of the configuration file.
+        if meta.target() == FATAL_TARGET && *meta.level() == Level::ERROR {
+            return fields
+                .lines()
+                .try_for_each(|line| writeln!(writer, "{}", escape_controls(line)));
+        }
+        writeln!(writer, "{}", escape_controls(&fields))
     }
 }
 

@@ -9,9 +9,10 @@ use sierradb::{
     dump_segment, verify,
 };
 use sierradb_io::{DiskError, Io};
+use sierradb_protocol::escape_controls;
 
 use crate::cli::flags::{DumpArgs, VerifyArgs};
-use crate::cli::output::{EXIT_FAILED, fail};
+use crate::cli::output::{EXIT_FAILED, fail, stdout};
 use crate::cli::tool::run_dump_events;
 
 /// Checks a data directory and prints the findings. Returns the exit code: 0 sound, 1 repairable at startup without
@@ -25,7 +26,7 @@ pub async fn run_verify(io: &Io, args: &VerifyArgs) -> std::io::Result<u8> {
     let mut progress = ProgressLine::new();
     let result = verify(io, Path::new(&args.dir), options, &mut |at| progress.show(at)).await;
     progress.clear();
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     match (&result, args.json) {
         (Ok(report), true) => writeln!(out, "{:#}", as_json(report))?,
         (Ok(report), false) => print_report(&mut out, report)?,
@@ -51,7 +52,7 @@ pub async fn run_dump(io: &Io, args: &DumpArgs) -> std::io::Result<u8> {
             code = exit_code(Soundness::Damaged);
         }
         if written.is_ok() {
-            written = writeln!(out, "{item}");
+            written = writeln!(out, "{}", escape_controls(&item.to_string()));
         }
     })
     .await;

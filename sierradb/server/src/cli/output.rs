@@ -1,10 +1,11 @@
-//! Exit codes, error output and progress bars that the subcommands share.
+//! Exit codes, output streams and progress bars that the subcommands share.
 
 use std::fmt::Display;
 use std::io::Write;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use sierradb::repair::{LostPartition, RemovalLoss};
+use sierradb_protocol::escape_controls;
 
 /// Exit code: the command did its work, or there was nothing to do.
 pub(super) const EXIT_OK: u8 = 0;
@@ -16,8 +17,32 @@ pub(super) const EXIT_FAILED: u8 = 3;
 /// Exit code: `cluster can-stop` could not run its check. Scripts repeat that command while it exits with [`EXIT_FAILED`].
 pub(super) const EXIT_UNCHECKED: u8 = 4;
 
+/// An output stream that escapes all control characters but line feeds, so that neither stored data nor a server's reply
+/// can control the terminal. Each write must consist of whole characters.
+pub(super) struct Escaped<W>(W);
+
+impl<W: Write> Write for Escaped<W> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        let text = String::from_utf8_lossy(bytes);
+        let lines = Vec::from_iter(text.split('\n').map(escape_controls));
+        self.0.write_all(lines.join("\n").as_bytes()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}
+
+pub(super) fn stdout() -> Escaped<impl Write> {
+    Escaped(std::io::stdout())
+}
+
+pub(super) fn stderr() -> Escaped<impl Write> {
+    Escaped(std::io::stderr())
+}
+
 pub(super) fn fail(error: impl Display) -> std::io::Result<u8> {
-    writeln!(std::io::stderr(), "error: {error}").map(|()| EXIT_FAILED)
+    writeln!(stderr(), "error: {error}").map(|()| EXIT_FAILED)
 }
 
 /// The hidden partitions of internal records (notes) have ids from `partition_count` upwards.

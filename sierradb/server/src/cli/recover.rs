@@ -9,9 +9,10 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanDuration};
 use sierradb_cluster::{BucketRecovery, IntegrityReport, QuorumRecovery, RecoveryProgress};
 use sierradb_io::Io;
+use sierradb_protocol::{Syntax, quote_word};
 
 use crate::cli::flags::RecoverArgs;
-use crate::cli::output::{EXIT_OK, EXIT_REPORT_ONLY, fail};
+use crate::cli::output::{EXIT_OK, EXIT_REPORT_ONLY, fail, stderr, stdout};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -54,7 +55,7 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
         Ok(identity) => identity,
         Err(error) => return fail(format!("{error}; run the same command again")),
     };
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     for place in &integrity.repairable {
         writeln!(out, "repaired {place}")?;
     }
@@ -71,7 +72,8 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     for bucket in to_repair {
         writeln!(
             out,
-            "Bucket {bucket} is still corrupt. Before you start the server, run: sierradb repair {dir} --bucket {bucket} --accept-hole"
+            "Bucket {bucket} is still corrupt. Before you start the server, run: sierradb repair {} --bucket {bucket} --accept-hole",
+            quote_word(dir, Syntax::Shell)
         )?;
     }
     writeln!(
@@ -91,15 +93,15 @@ async fn report_and_decide(
     args: &RecoverArgs,
 ) -> std::io::Result<NextStep> {
     for warning in recovery.warnings() {
-        writeln!(std::io::stderr(), "warning: {warning}")?;
+        writeln!(stderr(), "warning: {warning}")?;
     }
     let salvage = recovery.plan();
-    salvage.iter().try_for_each(|it| writeln!(std::io::stdout(), "{}", describe_bucket(it)))?;
+    salvage.iter().try_for_each(|it| writeln!(stdout(), "{}", describe_bucket(it)))?;
     let integrity = match recovery.verify(&mut progress_printer(io, "verifying")).await {
         Ok(integrity) => integrity,
         Err(error) => return fail(error).map(NextStep::Exit),
     };
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     for place in &integrity.repairable {
         writeln!(out, "corruption in {place}: another directory has an intact copy")?;
     }
@@ -148,7 +150,7 @@ fn progress_printer(io: &Io, step: &'static str) -> impl FnMut(RecoveryProgress)
             due = now + PROGRESS_INTERVAL;
             let line = describe_progress(progress, now.since(begun));
             // Ignore a failed write, so that a closed terminal does not abort the recovery.
-            writeln!(std::io::stderr(), "{step}: {line}").unwrap_or_default();
+            writeln!(stderr(), "{step}: {line}").unwrap_or_default();
         }
     }
 }

@@ -14,7 +14,8 @@ use sierradb_io::Io;
 
 use crate::cli::flags::RepairArgs;
 use crate::cli::output::{
-    EXIT_OK, EXIT_REPORT_ONLY, describe_lost_notes, fail, is_notes_partition, write_removal_loss,
+    EXIT_OK, EXIT_REPORT_ONLY, describe_lost_notes, fail, is_notes_partition, stderr, stdout,
+    write_removal_loss,
 };
 
 const REPAIRED_BY_OTHERS: &str = "other nodes have replicas of this bucket. Start this node, and it repairs the bucket from them. If those nodes are permanently lost, see `sierradb recover`";
@@ -37,7 +38,7 @@ pub async fn run_repair(io: &Io, args: &RepairArgs) -> std::io::Result<u8> {
         Err(CliRepairError::Repair(
             error @ (RepairError::LogSound { .. } | RepairError::ManifestSound),
         )) => {
-            writeln!(std::io::stdout(), "{error}")?;
+            writeln!(stdout(), "{error}")?;
             Ok(EXIT_OK)
         }
         Err(CliRepairError::Clustered(reason)) => {
@@ -85,20 +86,17 @@ async fn repair_log(
         return Err(CliRepairError::Clustered(NO_TAIL_LOSS));
     }
     if finish_repair(io, dir, bucket).await? {
-        writeln!(std::io::stdout(), "finished a repair that had been interrupted")?;
+        writeln!(stdout(), "finished a repair that had been interrupted")?;
     }
     let sizes = Database::sizes_of(io, dir).await.map_err(RepairError::from)?;
     let visible = sizes.map_or(u16::MAX, |sizes| sizes.partition_count);
     if args.accept_hole {
         let (loss, removals) = find_hole_effects(io, dir, bucket).await?;
         show_hole_loss(&loss, visible)?;
-        write_removal_loss(&mut std::io::stdout(), &removals)?;
+        write_removal_loss(&mut stdout(), &removals)?;
         let holes = find_holes(io, dir, bucket).await?;
         accept_hole(io, dir, &loss).await?;
-        writeln!(
-            std::io::stdout(),
-            "done; the corrupt segments are in the bucket's damaged/ directory"
-        )?;
+        writeln!(stdout(), "done; the corrupt segments are in the bucket's damaged/ directory")?;
         warn_remaining_hole(holes.holes.first().filter(|it| it.segment < loss.segment))?;
         return Ok(EXIT_OK);
     }
@@ -112,7 +110,7 @@ async fn repair_log(
                 return Err(sound.into());
             }
             show_hole_preview(io, dir, bucket, visible).await?;
-            writeln!(std::io::stdout(), "nothing was changed")?;
+            writeln!(stdout(), "nothing was changed")?;
             return Ok(EXIT_REPORT_ONLY);
         }
         loss => loss?,
@@ -121,7 +119,7 @@ async fn repair_log(
     let holes = find_holes(io, dir, bucket).await?;
     if !args.accept_tail_loss {
         show_holes(&holes, visible)?;
-        let mut out = std::io::stdout();
+        let mut out = stdout();
         writeln!(out, "nothing was changed; there are two ways to repair the bucket:")?;
         show_hole_preview(io, dir, bucket, visible).await?;
         match is_replicated {
@@ -136,13 +134,13 @@ async fn repair_log(
         true => "a copy of the discarded data is in the bucket's damaged/ directory",
         false => "no copy was saved, because nothing remained of the lost data",
     };
-    writeln!(std::io::stdout(), "done; {kept}")?;
+    writeln!(stdout(), "done; {kept}")?;
     warn_remaining_hole(holes.holes.first())?;
     Ok(EXIT_OK)
 }
 
 async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> std::io::Result<()> {
-    let (effects, mut out) = (find_hole_effects(io, dir, bucket).await, std::io::stdout());
+    let (effects, mut out) = (find_hole_effects(io, dir, bucket).await, stdout());
     let (HoleLoss { segment, kept_events, partitions, .. }, removals) = match effects {
         Ok(effects) => effects,
         Err(error) => return writeln!(out, "--accept-hole is not possible: {error}"),
@@ -160,13 +158,13 @@ async fn show_hole_preview(io: &Io, dir: &Path, bucket: u16, visible: u16) -> st
 fn warn_remaining_hole(hole: Option<&Hole>) -> std::io::Result<()> {
     let Some(Hole { segment, offset, .. }) = hole else { return Ok(()) };
     writeln!(
-        std::io::stderr(),
+        stderr(),
         "warning: the bucket is still corrupt in segment {segment} at offset {offset}; run the repair again, with --accept-hole"
     )
 }
 
 fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     let HoleLoss { bucket_id, segment, offset, cause, kept_events, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
     writeln!(
@@ -209,7 +207,7 @@ fn show_hole_loss(loss: &HoleLoss, partition_count: u16) -> std::io::Result<()> 
 }
 
 fn show_tail_loss(loss: &TailLoss, partition_count: u16) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     let TailLoss { bucket_id, segment, offset, cause, last_index, .. } = loss;
     writeln!(out, "bucket {bucket_id} segment {segment} offset {offset}: {cause}")?;
     let named = if loss.frames.is_empty() {
@@ -268,7 +266,7 @@ fn show_holes(holes: &Holes, partition_count: u16) -> std::io::Result<()> {
         return Ok(());
     }
     let bucket_id = holes.bucket_id;
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     writeln!(out, "these ranges are unreadable, but the server can serve the events after them:")?;
     for hole in &holes.holes {
         writeln!(
@@ -302,20 +300,17 @@ async fn repair_manifest(io: &Io, dir: &Path, is_accepted: bool) -> Result<u8, C
     let plan = find_manifest(io, dir).await?;
     show_manifest_plan(&plan)?;
     if !is_accepted {
-        let mut out = std::io::stdout();
+        let mut out = stdout();
         writeln!(out, "nothing was changed; add --accept to write this manifest")?;
         return Ok(EXIT_REPORT_ONLY);
     }
     rebuild_manifest(io, dir, &plan).await?;
-    writeln!(
-        std::io::stdout(),
-        "done; the old manifest, if there was one, is kept next to the new one"
-    )?;
+    writeln!(stdout(), "done; the old manifest, if there was one, is kept next to the new one")?;
     Ok(EXIT_OK)
 }
 
 fn show_manifest_plan(plan: &ManifestPlan) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     writeln!(out, "settings found in {} segment headers:", plan.headers)?;
     writeln!(out, "partitions {}", plan.partition_count)?;
     writeln!(out, "buckets {}", plan.bucket_count)?;

@@ -23,7 +23,7 @@ use crate::base::limits::{BUNDLE_REPLY_TIMEOUT, DEBUG_FLUSH_DELAY, MAX_HASHED_BY
 use crate::base::path_checks;
 use crate::cli::flags::ServeFlags;
 use crate::cli::offline::{ProgressLine, as_json};
-use crate::cli::output::{EXIT_OK, fail};
+use crate::cli::output::{EXIT_OK, fail, stderr, stdout};
 use crate::cli::tool::ServerArgs;
 use crate::data::resp_client::RespError;
 
@@ -44,12 +44,12 @@ pub async fn run_debug_bundle(io: &Io, args: &BundleArgs) -> std::io::Result<u8>
     }
     match path_checks::check(io, "--out", Path::new(&args.out), &[]).await {
         Ok(None) => {}
-        Ok(Some(warning)) => writeln!(std::io::stderr(), "warning: {warning}")?,
+        Ok(Some(warning)) => writeln!(stderr(), "warning: {warning}")?,
         Err(error) => return fail(error),
     }
     match write_bundle(io, args).await {
         Ok((list, len)) => {
-            let mut out = std::io::stdout();
+            let mut out = stdout();
             write!(out, "{list}")?;
             writeln!(
                 out,

@@ -8,7 +8,7 @@ use indicatif::ProgressBar;
 use sierradb::backup::Report;
 use sierradb_io::Objects;
 
-use crate::cli::output::{EXIT_FAILED, progress_bar};
+use crate::cli::output::{EXIT_FAILED, progress_bar, stderr, stdout};
 
 /// Receives everything that `backup`, `restore`, `dump`, `import`, `ping` and `cluster` print.
 #[doc(hidden)]
@@ -37,11 +37,11 @@ pub(super) struct Stdio;
 
 impl ToolOutput for Stdio {
     fn stdout(&self) -> Box<dyn Write + '_> {
-        Box::new(std::io::stdout().lock())
+        Box::new(stdout())
     }
 
     fn stderr(&self) -> Box<dyn Write + '_> {
-        Box::new(std::io::stderr().lock())
+        Box::new(stderr())
     }
 
     fn progress_bar(&self, template: &str) -> ProgressBar {

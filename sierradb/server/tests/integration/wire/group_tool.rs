@@ -57,7 +57,7 @@ fn groups_and_parked_streams_are_shown_without_control_characters() {
     let list = lines(&server, "list");
     assert!(list.len() == 3 && list[1].starts_with("g ") && list[1].ends_with(" 1"), "{list:?}");
     assert_eq!(list[2], "idle 3 0");
-    let row = format!(r"{partition} a\u{{1b}}[2J 0 0 parked no\nmail\u{{9b}}\u{{202e}}");
+    let row = format!(r"{partition} a\u001b[2J 0 0 parked no\nmail\u009b\u202e");
     assert_eq!(
         lines(&server, "parked g"),
         ["partition stream version sequence state reason", &row]
@@ -66,9 +66,9 @@ fn groups_and_parked_streams_are_shown_without_control_characters() {
     assert!(info.contains(&"lease 60000 ms".to_owned()), "{info:?}");
     let row = info.iter().find(|line| line.starts_with(&format!("{partition} "))).unwrap();
     assert!(row.ends_with(" 0 1 worker"), "{info:?}");
-    assert!(lines(&server, "info idle").contains(&r"filter PREFIX \u{1b}".to_owned()));
+    assert!(lines(&server, "info idle").contains(&r#"filter PREFIX "\x1b""#.to_owned()));
     assert_fails(&server, "info other", 3, "there is no group 'other'");
-    assert_fails(&server, "retry g b\x1b", 3, r"stream 'b\u{1b}' is not parked");
+    assert_fails(&server, "retry g b\x1b", 3, r"stream 'b\u001b' is not parked");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn the_tool_changes_a_group_and_shows_why_it_waits() {
     lines(&server, "resume g");
     assert_eq!(
         lines(&server, "info g").pop(),
-        Some(format!(r"{} 0 ms down\u{{1b}}", delivery.partition))
+        Some(format!(r"{} 0 ms down\u001b", delivery.partition))
     );
 
     assert_fails(&server, "update g", 2, "--lease");

@@ -5,8 +5,10 @@ use std::io::Write;
 use bytes::Bytes;
 use sierradb_protocol::limits::GROUP_TRIES_WARNED;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream, SeekPreview};
+use sierradb_protocol::{Syntax, escape_controls, quote_word};
 
 use crate::base::messages;
+use crate::cli::tool::ServerArgs;
 
 pub(super) fn group_list(groups: &[GroupInfo], out: &mut impl Write) -> std::io::Result<()> {
     let row = |it: &GroupInfo| [it.name.clone(), it.lag().to_string(), it.parked().to_string()];
@@ -58,7 +60,7 @@ pub(super) fn group_info(group: &GroupInfo, out: &mut impl Write) -> std::io::Re
 
 pub(super) fn seek_preview(preview: &SeekPreview, out: &mut impl Write) -> std::io::Result<()> {
     let bound = if preview.is_exact { "" } else { "at most " };
-    writeln!(out, "filter            {}", escape_controls(&format_filter(&preview.filter)))?;
+    writeln!(out, "filter            {}", format_filter(&preview.filter))?;
     writeln!(out, "dropped events    {bound}{}", preview.dropped)?;
     writeln!(out, "repeated events   {bound}{}", preview.repeated)?;
     writeln!(out, "unparked streams  {}", preview.unparked)
@@ -67,12 +69,16 @@ pub(super) fn seek_preview(preview: &SeekPreview, out: &mut impl Write) -> std::
 fn format_filter(words: &[Bytes]) -> String {
     match words {
         [] => "none".to_owned(),
-        _ => String::from_utf8_lossy(&words.join(&b' ')).into_owned(),
+        _ => Vec::from_iter(words.iter().map(|it| quote_word(it, Syntax::Redis))).join(" "),
     }
 }
 
 /// Warns if a group is paused, if an event keeps failing, or if its filter is probably a mistake.
-pub(super) fn group_warnings(group: &GroupInfo, out: &mut impl Write) -> std::io::Result<()> {
+pub(super) fn group_warnings(
+    group: &GroupInfo,
+    server: &ServerArgs,
+    out: &mut impl Write,
+) -> std::io::Result<()> {
     if group.is_paused {
         writeln!(out, "warning: group '{}' is paused", escape_controls(&group.name))?;
     }
@@ -83,10 +89,12 @@ pub(super) fn group_warnings(group: &GroupInfo, out: &mut impl Write) -> std::io
         match &row.failing {
             Some(event) => writeln!(
                 out,
-                "version {} of stream '{}', which has failed {tries} times; fix the worker, or run `sierradb group skip {name} {partition} {}`",
+                "version {} of stream '{}', which has failed {tries} times; fix the worker, or run `sierradb group skip {} {partition} {}{}`",
                 event.stream_version,
                 escape_controls(&String::from_utf8_lossy(&event.stream_id)),
-                event.partition_sequence
+                quote_word(&group.name, Syntax::Shell),
+                event.partition_sequence,
+                server.format_flags()
             )?,
             None => writeln!(out, "an event that has failed {tries} times")?,
         }
@@ -128,7 +136,7 @@ fn print_table<const COLUMNS: usize>(
     out: &mut impl Write,
 ) -> std::io::Result<()> {
     let mut lines = vec![head.map(str::to_owned)];
-    lines.extend(rows.map(|row| row.map(|cell| escape_controls(&cell))));
+    lines.extend(rows.map(|row| row.map(|cell| escape_controls(&cell).into_owned())));
     let mut widths = [0; COLUMNS];
     for line in &lines {
         for (cell, width) in line.iter().zip(&mut widths) {
@@ -140,17 +148,4 @@ fn print_table<const COLUMNS: usize>(
         writeln!(out, "{}", cells.collect::<String>().trim_end())?;
     }
     Ok(())
-}
-
-/// Escapes the characters that control a terminal, break a line, or change the direction of text.
-pub(super) fn escape_controls(text: &str) -> String {
-    let mut printed = String::with_capacity(text.len());
-    for it in text.chars() {
-        if it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            printed.extend(it.escape_default());
-        } else {
-            printed.push(it);
-        }
-    }
-    printed
 }

@@ -1,6 +1,6 @@
 //! Runs one subcommand of `sierradb group`.
 
-use std::io::{Write, stderr, stdout};
+use std::io::Write;
 
 use sierradb_io::Io;
 use sierradb_protocol::command::{EGroup, EPScan, GroupSeek, GroupStart, GroupUpdate, RetryStream};
@@ -9,13 +9,13 @@ use sierradb_protocol::reply::{
 };
 use sierradb_protocol::{
     Command, ErrorCode, GroupName, PartitionId, PartitionSelector, Range, RangeStart, StreamId,
-    Value,
+    Value, escape_controls,
 };
 
 use super::args::{GroupAction, GroupArgs, RetryArgs, SeekArgs, SkipArgs};
-use super::print::{self, escape_controls};
+use super::print;
 use crate::base::limits::PARKED_LISTED_MAX;
-use crate::cli::output::{EXIT_OK, fail};
+use crate::cli::output::{EXIT_OK, fail, stderr, stdout};
 use crate::data::resp_client::{RespClient, RespError};
 
 #[derive(Debug, thiserror::Error)]
@@ -63,17 +63,20 @@ pub async fn run_group(io: &Io, args: &GroupArgs) -> std::io::Result<u8> {
 }
 
 async fn run_action(io: &Io, mut action: GroupAction) -> Result<(), GroupToolError> {
-    let peer = &mut RespClient::connect(io, action.server_args()).await?;
+    let server = &action.server_args().clone();
+    let peer = &mut RespClient::connect(io, server).await?;
     match action {
         GroupAction::List(_) => {
             let groups = fetch_groups(peer).await?;
             print::group_list(&groups, &mut stdout())?;
-            groups.iter().try_for_each(|group| print::group_warnings(group, &mut stderr()))?;
+            groups
+                .iter()
+                .try_for_each(|group| print::group_warnings(group, server, &mut stderr()))?;
         }
         GroupAction::Info(args) => {
             let group = fetch_info(peer, args.group).await?;
             print::group_info(&group, &mut stdout())?;
-            print::group_warnings(&group, &mut stderr())?;
+            print::group_warnings(&group, server, &mut stderr())?;
         }
         GroupAction::Parked(args) => {
             let streams = fetch_parked(peer, args.group).await?;
@@ -161,11 +164,9 @@ async fn run_seek(peer: &mut RespClient, args: SeekArgs) -> Result<(), GroupTool
     }
     match preview {
         Ok(preview) => print::seek_preview(&preview, &mut stdout())?,
-        Err(error) => writeln!(
-            stderr(),
-            "warning: failed to count the dropped and repeated events: {}",
-            escape_controls(&error.to_string())
-        )?,
+        Err(error) => {
+            writeln!(stderr(), "warning: failed to count the dropped and repeated events: {error}")?
+        }
     }
     Ok(())
 }
