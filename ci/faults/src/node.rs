@@ -15,7 +15,8 @@ const CLUSTER_PORT: u16 = 9191;
 /// A server that allocates more than this aborts, which fails the run.
 const MAX_DATA_BYTES: u64 = 4 << 30;
 /// With the smallest segments, power cuts also hit the sealing and indexing of segments.
-const SETTINGS: [(&str, &str); 3] = [
+const SETTINGS: [(&str, &str); 4] = [
+    ("SIERRA_CLUSTER__SECRET", "the secret of the fault test"),
     ("SIERRA_SEGMENT__SIZE_BYTES", "131072"),
     ("SIERRA_MEMORY__LIMIT_BYTES", "268435456"),
     ("SIERRA_NETWORK__MDNS", "false"),

@@ -1,11 +1,13 @@
 //! Dials other nodes: seeds, members, and addresses learned from mDNS or from peers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{NodeId, mutant};
 use tokio::sync::Notify;
 
+use super::address::{host_and_port, multiaddr};
 use super::foreign::{ContactKind, ForeignNode};
 use super::handshake::Greeting;
 use super::introduction::Introduction;
@@ -145,16 +147,24 @@ impl LinkContext {
         loop {
             match self.io.timeout(MDNS_REDIAL_INTERVAL, self.transport.next_discovered()).await {
                 Some(address) => {
+                    let likely = self.on_loopback(&address).unwrap_or_else(|| address.clone());
                     if found.len() < MDNS_MAX_ADDRESSES {
-                        found.insert(address.clone());
+                        found.extend([address, likely.clone()]);
                     }
-                    self.spawn_dialer(address, None, RedialPolicy::Discovered);
+                    self.spawn_dialer(likely, None, RedialPolicy::Discovered);
                 }
                 None => found
                     .iter()
                     .for_each(|it| self.spawn_dialer(it.clone(), None, RedialPolicy::Rediscovered)),
             }
         }
+    }
+
+    /// If this node listens on loopback, returns the loopback address with the port of `discovered`. The other nodes
+    /// probably listen there too, but mDNS reports every node at the address of a network interface.
+    fn on_loopback(&self, discovered: &str) -> Option<String> {
+        let own = Some(self.own.listen.ip()).filter(IpAddr::is_loopback)?;
+        Some(multiaddr(SocketAddr::new(own, host_and_port(discovered)?.1)))
     }
 
     pub(super) fn handle_introduction(&self, body: &[u8]) {

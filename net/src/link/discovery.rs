@@ -43,7 +43,7 @@ struct AddressWatcher {
     /// The listener's IP address, if it is bound to one specific address. `poll` reports the address once and then
     /// clears this field.
     only: Option<IpAddr>,
-    /// Watches the network interfaces, if the listener is bound to all of them.
+    /// Watches the network interfaces, if the listener is bound to all of them or to loopback.
     interfaces: Option<IfWatcher>,
 }
 
@@ -118,7 +118,8 @@ impl MdnsDiscovery {
 
 impl AddressWatcher {
     fn new(at: SocketAddr) -> std::io::Result<Self> {
-        let only = Some(at.ip()).filter(|ip| !ip.is_unspecified());
+        // mDNS skips the loopback interface, so a loopback listener is announced on the others.
+        let only = Some(at.ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback());
         Ok(Self { at, only, interfaces: only.is_none().then(IfWatcher::new).transpose()? })
     }
 

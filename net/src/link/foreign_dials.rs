@@ -17,7 +17,7 @@ use super::handshake::{ANY_MEMBER, Greeting};
 use super::introduction::dial_address;
 use super::links::{LinkContext, Links};
 use super::session;
-use super::transport::DialError;
+use super::transport::{DialError, PeerStream};
 use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_INTERVAL};
 
 /// An incoming connection from a node of another cluster.
@@ -46,6 +46,11 @@ pub enum ProbeError {
     /// The handshake failed.
     #[error("{0}")]
     Handshake(String),
+    /// This node has refused the peer.
+    #[error(
+        "NO_SECRET: a new node on another machine needs a cluster secret. Give all nodes the same cluster.secret, for example from `openssl rand -hex 32`. To admit everyone who can reach the cluster port, set it to `none`"
+    )]
+    NoSecret,
     /// The address belongs to a node of another cluster, or to this process.
     #[error("no node of the expected cluster listens at this address")]
     OtherCluster,
@@ -96,7 +101,9 @@ impl Links {
     /// # Errors
     /// Fails with a [`ProbeError`] if no such node answers.
     pub async fn probe(&self, address: &str, cluster: u128) -> Result<String, ProbeError> {
-        let (peer, own_ip) = self.shared.fetch_greeting(address).await?;
+        let (peer, wire) = self.shared.fetch_greeting(address).await?;
+        self.shared.check_admission(&wire, peer.node)?;
+        let own_ip = wire.stream.local_addr().ip();
         if peer.cluster != cluster {
             return Err(ProbeError::OtherCluster);
         }
@@ -107,11 +114,11 @@ impl Links {
 }
 
 impl LinkContext {
-    /// Reads the greeting of the node at `address` and disconnects. Also returns the connection's local IP address.
+    /// Reads the greeting of the node at `address` without sending one. Also returns the connection.
     pub(super) async fn fetch_greeting(
         &self,
         address: &str,
-    ) -> Result<(Greeting, IpAddr), ProbeError> {
+    ) -> Result<(Greeting, PeerStream), ProbeError> {
         let look = async {
             let mut wire = self.transport.connect(address).await.map_err(|error| match error {
                 DialError::Own => ProbeError::OtherCluster,
@@ -120,7 +127,7 @@ impl LinkContext {
             })?;
             let peer =
                 session::read_greeting(&mut wire.stream).await.map_err(ProbeError::Unreachable)?;
-            Ok((peer, wire.stream.local_addr().ip()))
+            Ok((peer, wire))
         };
         let looked = self.io.timeout(LINK_DIAL_TIMEOUT, look).await;
         looked.unwrap_or_else(|| Err(ProbeError::Unreachable("timed out".to_owned())))

@@ -11,6 +11,7 @@ use sierradb_io::{
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use super::admission::Admission;
 use super::dial::{DialClaim, KnownAddresses, RedialPolicy};
 use super::foreign::{ForeignNode, ForeignNodes};
 use super::foreign_dials::{ForeignDials, LogThrottle};
@@ -33,6 +34,8 @@ pub struct LinkOptions {
     pub cluster: u128,
     /// The multiaddrs to dial at startup. They may belong to any nodes, including this one.
     pub seeds: Vec<String>,
+    /// The peers that are admitted without a cluster secret.
+    pub admission: Admission,
 }
 
 /// Links to all other nodes.
@@ -45,6 +48,8 @@ pub(super) struct LinkContext {
     pub(super) io: Io,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) own: Greeting,
+    pub(super) admission: Admission,
+    pub(super) refusal_warning: LogThrottle,
     is_waiting: AtomicBool,
     candidate: Mutex<Option<Candidate>>,
     state: Mutex<LinkTable>,
@@ -128,6 +133,8 @@ impl Links {
             io,
             transport,
             own,
+            admission: options.admission,
+            refusal_warning: LogThrottle::default(),
             is_waiting: AtomicBool::new(false),
             candidate: Mutex::default(),
             state: Mutex::default(),
@@ -295,7 +302,7 @@ impl LinkContext {
     /// first, so a dialer that is already connected to that node can hang up without replacing the existing connection.
     async fn exchange_greetings(
         &self,
-        PeerStream { stream, key }: &mut PeerStream,
+        PeerStream { stream, key, .. }: &mut PeerStream,
         maker: Initiator<'_>,
     ) -> Result<Option<(Greeting, ConnectionInfo, Option<DialClaim<'_>>)>, session::CloseReason>
     {
@@ -331,7 +338,7 @@ impl LinkContext {
                 let Some(claim) = self.known.claim(&peer) else { return Ok(None) };
                 session::send_greeting(stream, own).await?;
                 let address = Some(address.to_owned());
-                let way = ConnectionInfo { dialer: own.node, address, key: key.take() };
+                let way = ConnectionInfo { dialer: own.node, address, key: key.clone() };
                 Ok(Some((peer, way, Some(claim))))
             }
             Initiator::Remote(ip, _place) => {
@@ -346,7 +353,7 @@ impl LinkContext {
                 }
                 let peer = own.check_peer(peer).map_err(|refused| refused.to_string())?;
                 let address = dial_address(ip, peer.listen);
-                let way = ConnectionInfo { dialer: peer.node, address, key: key.take() };
+                let way = ConnectionInfo { dialer: peer.node, address, key: key.clone() };
                 Ok((peer.node != own.node).then_some((peer, way, None)))
             }
         }
@@ -362,6 +369,7 @@ impl LinkContext {
             self.io.timeout(LINK_DIAL_TIMEOUT, self.exchange_greetings(&mut wire, maker)).await;
         let greeted = greeted.ok_or_else(|| "the peer sent no greeting in time".to_owned())??;
         let Some((peer, way, _claim)) = greeted else { return Ok(()) };
+        self.check_admission(&wire, peer.node).map_err(|refused| refused.to_string())?;
         let Some(ticket) = self.admit(&mut wire.stream, peer, way).await? else {
             self.io.mark(site!("link.second_connection"));
             return Ok(());

@@ -9,10 +9,12 @@
 //!
 //! - One connection per pair of nodes is in use, whichever side dialed.
 //! - Frames of one class reach a peer in order. Frames may be lost when a connection ends.
+//! - Without a cluster secret, a new node on another machine gets no link and cannot visit ([`admission`]).
 //! - A node of another cluster gets no link, and a second process cannot take over the link of a live, trusted peer
 //!   ([`id_conflicts`]).
 
 mod address;
+mod admission;
 mod dial;
 #[cfg(feature = "libp2p")]
 mod discovery;
@@ -35,6 +37,7 @@ mod transport;
 mod visit;
 
 pub use address::{host_and_port, multiaddr, socket_addr};
+pub use admission::{Admission, is_same_machine};
 #[cfg(feature = "libp2p")]
 pub use discovery::MdnsMode;
 pub use foreign::ForeignNode;

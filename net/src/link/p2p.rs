@@ -43,11 +43,17 @@ pub(super) struct P2pTransport {
     io: Io,
     own: PeerId,
     port: LinkPort,
-    /// One Noise configuration per accepted cluster secret, the current one first.
-    handshakes: Vec<noise::Config>,
+    /// One handshake per accepted cluster secret, the current one first.
+    handshakes: Vec<Handshake>,
     /// The number of accepted connections, which is used to alternate between the entries of `handshakes`.
     accepted: AtomicUsize,
     discovery: Option<Mutex<MdnsDiscovery>>,
+}
+
+#[derive(Clone)]
+struct Handshake {
+    noise: noise::Config,
+    has_secret: bool,
 }
 
 impl P2pTransport {
@@ -59,10 +65,11 @@ impl P2pTransport {
         let noise = noise::Config::new(&key).map_err(|error| error.to_string())?;
         // Put the cluster secret into the Noise prologue. The session keys depend on the prologue, so the handshake
         // fails if the nodes' secrets differ.
-        let handshake = |password: Option<String>| {
-            noise
+        let handshake = |password: Option<String>| Handshake {
+            has_secret: password.is_some(),
+            noise: noise
                 .clone()
-                .with_prologue([PROTOCOL, password.unwrap_or_default().as_bytes()].concat())
+                .with_prologue([PROTOCOL, password.unwrap_or_default().as_bytes()].concat()),
         };
         let handshakes = [password].into_iter().chain(previous_password).map(handshake).collect();
         let discovery = MdnsDiscovery::start(own, port.local_addr(), mdns).map(Mutex::new);
@@ -71,12 +78,13 @@ impl P2pTransport {
 
     async fn dial(&self, address: &str) -> Result<PeerStream, DialError> {
         let mut cause = String::new();
-        for handshake in self.handshakes.iter().flat_map(|it| [it, it]) {
+        for Handshake { noise, has_secret } in self.handshakes.iter().flat_map(|it| [it, it]) {
             let socket = self.port.connect(address).await?.stream;
-            match noise_handshake(handshake.clone(), socket, true).await {
+            match noise_handshake(noise.clone(), socket, true).await {
                 Ok((peer, _)) if peer == self.own => return Err(DialError::Own),
                 Ok((peer, stream)) => {
-                    return Ok(PeerStream { stream, key: Some(peer.to_string()) });
+                    let (key, has_secret) = (Some(peer.to_string()), *has_secret);
+                    return Ok(PeerStream { stream, key, has_secret });
                 }
                 Err(error) => cause = error.to_string(),
             }
@@ -103,17 +111,17 @@ impl Transport for P2pTransport {
         Box::pin(async move {
             let (socket, from) = self.port.accept().await?;
             let turn = self.accepted.fetch_add(1, Ordering::Relaxed) % self.handshakes.len();
-            let handshake =
+            let Handshake { noise, has_secret } =
                 self.handshakes.get(turn).expect("the index is below the length").clone();
             let own = self.own;
             let arriving: PendingHandshake = Box::pin(async move {
-                let secured = noise_handshake(handshake, socket.await?.stream, false).await;
+                let secured = noise_handshake(noise, socket.await?.stream, false).await;
                 let (peer, stream) = secured.map_err(|error| error.to_string())?;
                 // A node may be among its own seeds, and must not take that connection for another node's.
                 if peer == own {
                     return Err("this node has dialed itself".to_owned());
                 }
-                Ok(PeerStream { stream, key: Some(peer.to_string()) })
+                Ok(PeerStream { stream, key: Some(peer.to_string()), has_secret })
             });
             Ok((arriving, from))
         })

@@ -10,7 +10,7 @@ use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEvent, NodeId, TaskName, os};
 use tokio::sync::oneshot;
 
 use super::transport::{DialError, PeerStream, PendingHandshake, Transport};
-use super::{ForeignDial, LinkOptions, LinkPort, Links};
+use super::{Admission, ForeignDial, LinkOptions, LinkPort, Links};
 
 const NODES: u32 = 3;
 
@@ -48,7 +48,7 @@ fn run_conformance(last_byte: u8, begin: StartLinks) {
                 let links = |life: u32| {
                     let place = usize::try_from(node + life - 2).unwrap();
                     let (node, seeds) = (NodeId(node), seeds.clone());
-                    let options = LinkOptions { node, cluster: 7, seeds };
+                    let options = LinkOptions { node, seeds, ..options(0) };
                     let links = begin(world.clone(), addresses[place], options);
                     let links: Fut<'static, Arc<dyn ClusterLink>> =
                         Box::pin(async { Arc::new(links.await) as Arc<dyn ClusterLink> });
@@ -114,7 +114,7 @@ async fn linked_pair(io: &Io) -> (Links, Links, u16) {
     let addresses = addresses(io, 1).await;
     let begin = async |node: u32| {
         let listen = addresses[usize::try_from(node).unwrap()];
-        let options = LinkOptions { node: NodeId(node), cluster: 7, seeds: Vec::new() };
+        let options = options(node);
         tcp_links(io.clone(), listen, options).await
     };
     let (callee, caller) = (begin(1).await, begin(2).await);
@@ -171,7 +171,7 @@ fn check_discovery(seed: fn(u16) -> String, begin: StartLinks) {
             let seeds = vec![seed(addresses[1].port())];
             let begin = |node: u32, listen: SocketAddr| {
                 let seeds = seeds.clone();
-                begin(world.clone(), listen, LinkOptions { node: NodeId(node), cluster: 7, seeds })
+                begin(world.clone(), listen, LinkOptions { seeds, ..options(node) })
             };
             let (first, second) = (begin(1, addresses[1]).await, begin(2, addresses[2]).await);
             let third = begin(3, addresses[3]).await;
@@ -259,12 +259,30 @@ fn a_discovered_node_is_redialed_after_a_long_outage() {
     });
 }
 
+#[test]
+fn a_node_on_loopback_dials_discovered_nodes_on_loopback() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let shown = Mutex::new(Some("/ip4/10.0.0.7/tcp/9191".to_owned()));
+        let sockets = LinkPort::bind(io.clone(), ([127, 0, 0, 1], 9192).into()).await.unwrap();
+        let _found = tcp_links(io.clone(), test_address(1), options(1)).await;
+        let finder = Links::start(io, options(2), Arc::new(DiscoverOnce { sockets, shown }));
+        assert!(matches!(finder.recv().await, LinkEvent::Up { .. }));
+        assert_eq!(finder.address_of(NodeId(1)).unwrap(), "/ip4/127.0.0.1/tcp/9191");
+    });
+}
+
 fn test_address(place: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 9_190 + place))
 }
 
 fn options(node: u32) -> LinkOptions {
-    LinkOptions { node: NodeId(node), cluster: 7, seeds: Vec::new() }
+    LinkOptions {
+        node: NodeId(node),
+        cluster: 7,
+        seeds: Vec::new(),
+        admission: Admission::default(),
+    }
 }
 
 /// Starts a distinct process that claims to be node 2, listens on `at(place)` and dials node 1.
@@ -418,7 +436,7 @@ fn dialing_a_node_at_two_addresses_at_once_creates_one_link() {
 fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
+        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, ..options(0) };
         let empty = tcp_links(io.clone(), test_address(1), unassigned).await;
         let _member = process_of_node_2(&io, 2).await;
         let from = super::multiaddr(test_address(2));
@@ -431,7 +449,7 @@ fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
 fn unassigned_node_dialed_as_a_seed_learns_the_cluster_id_but_no_node_id() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
-        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, seeds: Vec::new() };
+        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, ..options(0) };
         let empty = tcp_links(io.clone(), test_address(1), unassigned).await;
         let seeded = LinkOptions { seeds: vec![super::multiaddr(test_address(1))], ..options(2) };
         let _member = tcp_links(io.clone(), test_address(2), seeded).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use sierradb_io::{Fut, Io, Listener, NetError, Stream};
 
 use super::address::host_and_port;
+use super::admission::is_same_machine;
 
 pub(super) trait Transport: Send + Sync {
     /// Connects to a multiaddr.
@@ -31,6 +32,19 @@ pub(super) struct PeerStream {
     pub(super) stream: Box<dyn Stream>,
     /// The key with which the peer authenticated, if any.
     pub(super) key: Option<String>,
+    /// Whether the peer has proved that it knows a cluster secret.
+    pub(super) has_secret: bool,
+}
+
+impl PeerStream {
+    fn plain(stream: Box<dyn Stream>) -> Self {
+        Self { stream, key: None, has_secret: false }
+    }
+
+    /// Whether the peer runs on this machine.
+    pub(super) fn is_local(&self) -> bool {
+        is_same_machine(self.stream.local_addr().ip(), self.stream.peer_addr().ip())
+    }
 }
 
 pub(super) type PendingHandshake = Fut<'static, Result<PeerStream, String>>;
@@ -81,7 +95,7 @@ impl Transport for LinkPort {
             };
             let connected = self.io.net().connect(&host, port).await;
             let stream = connected.map_err(|error| failed(error.to_string()))?;
-            Ok(PeerStream { stream, key: None })
+            Ok(PeerStream::plain(stream))
         })
     }
 
@@ -89,8 +103,7 @@ impl Transport for LinkPort {
         Box::pin(async move {
             let accepted = self.listener.accept().await;
             let (stream, from) = accepted.map_err(|error| error.to_string())?;
-            let arriving: PendingHandshake =
-                Box::pin(async { Ok(PeerStream { stream, key: None }) });
+            let arriving: PendingHandshake = Box::pin(async { Ok(PeerStream::plain(stream)) });
             Ok((arriving, Some(from.ip())))
         })
     }

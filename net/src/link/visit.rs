@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
-use sierradb_io::{Class, NodeId, Stream};
+use sierradb_io::{Class, NodeId};
 use tokio::io::AsyncReadExt;
 
 use super::foreign_dials::ProbeError;
@@ -15,7 +15,7 @@ use super::frame::{self, Kind};
 use super::handshake::{Candidate, Greeting};
 use super::links::Links;
 use super::session::{self, CloseReason};
-use super::transport::DialError;
+use super::transport::{DialError, PeerStream};
 use crate::limits::{LINK_DIAL_TIMEOUT, LINK_READ_MIN_BYTES};
 
 /// The bit that is set in the node id of a visitor.
@@ -33,8 +33,15 @@ pub enum Visited {
         /// What it has [announced](Links::announce).
         candidate: Option<Candidate>,
     },
-    /// A node, and the first message that it has sent.
-    Node(NodeId, Bytes),
+    /// A server that has a node id.
+    Node {
+        /// Its node id.
+        node: NodeId,
+        /// The first message that it has sent.
+        message: Bytes,
+        /// Whether it runs on this machine.
+        is_local: bool,
+    },
 }
 
 impl Links {
@@ -49,28 +56,37 @@ impl Links {
     /// Asks the server at `address` what it is.
     ///
     /// # Errors
-    /// Fails with [`ProbeError::Unreachable`] if nothing answers, and with [`ProbeError::Handshake`] if a server answers
-    /// but does not identify itself.
+    /// Fails with [`ProbeError::Unreachable`] if nothing answers, with [`ProbeError::Handshake`] if a server answers
+    /// but does not identify itself, and with [`ProbeError::NoSecret`] if this node does not admit it.
     pub async fn visit(&self, address: &str) -> Result<Visited, ProbeError> {
-        let (io, own) = (&self.shared.io, self.shared.own);
-        let mut stream =
+        let io = &self.shared.io;
+        let mut wire =
             match io.timeout(LINK_DIAL_TIMEOUT, self.shared.transport.connect(address)).await {
-                Some(Ok(wire)) => wire.stream,
+                Some(Ok(wire)) => wire,
                 Some(Err(DialError::Own)) => return Ok(Visited::Own),
                 Some(Err(DialError::Handshake(cause))) => return Err(ProbeError::Handshake(cause)),
                 Some(Err(DialError::Failed(cause))) => return Err(ProbeError::Unreachable(cause)),
                 None => return Err(ProbeError::Unreachable("timed out".to_owned())),
             };
-        let visited = io.timeout(LINK_DIAL_TIMEOUT, identify(&mut stream, own)).await;
-        visited.unwrap_or_else(|| Err("timed out".to_owned())).map_err(ProbeError::Handshake)
+        let visited = io.timeout(LINK_DIAL_TIMEOUT, self.identify(&mut wire)).await;
+        visited.unwrap_or_else(|| Err(ProbeError::Handshake("timed out".to_owned())))
+    }
+
+    async fn identify(&self, wire: &mut PeerStream) -> Result<Visited, ProbeError> {
+        let own = self.shared.own;
+        let peer = session::read_greeting(&mut wire.stream).await.map_err(ProbeError::Handshake)?;
+        if (peer.boot_id, peer.node) == (own.boot_id, own.node) {
+            return Ok(Visited::Own);
+        }
+        // Greet even a peer that is not admitted, so that both nodes log why they do not work together.
+        let answer = ask(wire, own, peer).await;
+        self.shared.check_admission(wire, peer.node)?;
+        answer.map_err(ProbeError::Handshake)
     }
 }
 
-async fn identify(stream: &mut Box<dyn Stream>, own: Greeting) -> Result<Visited, CloseReason> {
-    let peer = session::read_greeting(stream).await?;
-    if (peer.boot_id, peer.node) == (own.boot_id, own.node) {
-        return Ok(Visited::Own);
-    }
+async fn ask(wire: &mut PeerStream, own: Greeting, peer: Greeting) -> Result<Visited, CloseReason> {
+    let (is_local, stream) = (wire.is_local(), &mut wire.stream);
     if peer.node == Links::UNASSIGNED {
         // Without a greeting, the peer would take this process for a member that runs an older release.
         session::send_greeting(stream, Greeting { node: Links::UNASSIGNED, ..own }).await?;
@@ -83,7 +99,9 @@ async fn identify(stream: &mut Box<dyn Stream>, own: Greeting) -> Result<Visited
     let mut bytes = BytesMut::new();
     loop {
         match frame::take_frame(&mut bytes).map_err(|error| error.to_string())? {
-            Some((Kind::Message(Class::Rpc), body)) => return Ok(Visited::Node(peer.node, body)),
+            Some((Kind::Message(Class::Rpc), message)) => {
+                return Ok(Visited::Node { node: peer.node, message, is_local });
+            }
             Some(_) => continue,
             None => bytes.reserve(LINK_READ_MIN_BYTES),
         }

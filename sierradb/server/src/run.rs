@@ -38,6 +38,7 @@ use crate::base::start_error::{StartError, resolve_address};
 use crate::data::client_port::ClientPort;
 use crate::data::compression;
 use crate::data::coordinator::Coordinator;
+use crate::data::creation;
 use crate::data::marker_files;
 use crate::data::member::{self, key_rule};
 use crate::data::node_key::{self, IdentityError};
@@ -440,6 +441,7 @@ async fn open_store(
 
 /// Opens the single-node database on a dedicated thread, which may block on the disk.
 async fn open_standalone(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
+    creation::check(io, config).await?;
     key_rule::create_data_dir(io, config).await?;
     let ((sender, receiver), rule) = (oneshot::channel(), config.key_rule);
     let (world, dir, options) = (io.clone(), config.dir.clone(), config.database.clone());

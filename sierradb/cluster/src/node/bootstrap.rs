@@ -134,6 +134,7 @@ impl JoiningNode<'_> {
             let now = self.io.clock().now();
             let is_complete = self.peers.iter().all(|peer| heard.founders.contains_key(peer));
             if !self.record.is_stand_in
+                && self.options.may_found
                 && is_complete
                 && now >= earliest
                 && self.foreign_seed().is_none()
@@ -269,13 +270,17 @@ impl JoiningNode<'_> {
             tracing::warn!(
                 "INCARNATION_CHANGED: data directory {dir} is empty, but an existing cluster expects node {node} to have data. Check that the disk is mounted. This server waits for a member of that cluster and serves no clients. Only if that cluster is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one"
             );
+        } else if !self.options.may_found {
+            tracing::warn!(
+                "NO_DATABASE: data directory {dir} holds no database, and storage.allow_create is false, so this server waits for a member of an existing cluster and serves no clients. Check that the disk is mounted. If all nodes have lost their data, restore a backup. To create a new database, start once with storage.allow_create = true"
+            );
         } else if let Some(seed) = self.foreign_seed() {
             tracing::warn!(
                 "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, {separate}. If that node is gone for good, restart this one"
             );
         } else if !heard.replacements.is_empty() {
             tracing::warn!(
-                "cannot create the cluster: nodes {:?} have met an existing cluster; see the logs of those nodes",
+                "cannot create the cluster: nodes {:?} have met an existing cluster, or may not create a database; see the logs of those nodes",
                 heard.replacements
             );
         } else if !missing.is_empty() {
@@ -287,8 +292,8 @@ impl JoiningNode<'_> {
     fn greet(&self, peer: NodeId) {
         let mut greeting = self.options.greeting(self.record);
         if let Some(extras) = &mut greeting.extras {
-            // The other founders may not have this seed, and must not create the cluster either.
-            extras.is_stand_in |= self.foreign_seed().is_some();
+            // The other founders may have other settings, and must not create the cluster either.
+            extras.is_stand_in |= self.foreign_seed().is_some() || !self.options.may_found;
         }
         self.link.try_send(peer, Class::Rpc, greeting.encode()).unwrap_or_default();
     }

@@ -27,6 +27,10 @@ pub struct NodeOptions {
     pub client_address: String,
     /// The cluster name, which is passed to joining nodes; empty for the default.
     pub cluster_name: String,
+    /// The name to record in the directory, if it is known to be the cluster's.
+    pub confirmed_cluster_name: Option<String>,
+    /// Whether this node may found a cluster with others. Otherwise it can only replace a member.
+    pub may_found: bool,
     /// Minimum wait before founding a cluster, so that a member of an existing cluster has time to connect.
     pub first_start_wait: Duration,
     /// Downtime after which a node's replicas move elsewhere, if there are more nodes than replicas per bucket. Zero
@@ -71,6 +75,8 @@ impl NodeOptions {
             beginning,
             client_address: String::new(),
             cluster_name: String::new(),
+            confirmed_cluster_name: None,
+            may_found: true,
             first_start_wait: Duration::ZERO,
             replace_after: DEFAULT_REPLACE_AFTER,
             copy_bytes_per_second: DEFAULT_COPY_BYTES_PER_SECOND,

@@ -36,8 +36,16 @@ pub struct StoredMembership {
     pub is_replacement: bool,
     /// Whether the directory has learned that its node was removed from the cluster.
     pub is_removed: bool,
-    /// The cluster's name when this node joined.
+    /// Whether the directory was created only to enter an existing cluster, and has not done so yet.
+    pub is_placeholder: bool,
+    /// Whether the directory has joined a cluster that existed before.
+    pub has_joined: bool,
+    /// The cluster's name. Older releases record it only when joining, and only if it is not the default.
     pub cluster_name: Option<String>,
+    /// The transport key of each other member; empty if it has not presented one.
+    pub peer_keys: BTreeMap<NodeId, String>,
+    /// The recorded cluster addresses of the other members.
+    pub peer_addresses: Vec<String>,
     /// The fixed settings of the directory's cluster; `None` if the directory is not a member yet, or if release 0.4.0
     /// wrote the record.
     pub charter: Option<ClusterSpec>,
@@ -76,6 +84,11 @@ impl Node {
     ) -> Result<Option<StoredMembership>, JoinError> {
         let Some(record) = load_cluster_file(io, dir).await? else { return Ok(None) };
         let node = NodeId(record.node);
+        let key_of =
+            |peer: NodeId| Some((peer, record.members.get(&peer.0.to_string())?.key.clone()));
+        let (peers, addresses): (Vec<_>, Vec<_>) = record.peers().into_iter().unzip();
+        let peer_keys = peers.into_iter().filter_map(key_of).collect();
+        let row = record.table.as_ref().and_then(|table| table.row(node));
         Ok(Some(StoredMembership {
             node,
             incarnation: record.incarnation,
@@ -84,7 +97,12 @@ impl Node {
             has_changed: record.table.as_ref().is_some_and(|table| table.version > 0),
             is_replacement: record.is_stand_in,
             is_removed: record.table.as_ref().is_some_and(|table| table.row(node).is_none()),
+            is_placeholder: !record.has_cluster()
+                && (record.is_placeholder || record.is_stand_in || record.node == 0),
+            has_joined: row.is_some_and(|row| !row.is_founder),
             cluster_name: record.cluster_name,
+            peer_keys,
+            peer_addresses: addresses.into_iter().filter(|it| !it.is_empty()).collect(),
             charter: record.table.map(|table| table.charter),
         }))
     }
@@ -305,6 +323,10 @@ impl OpenNode {
                 }
             }
         }
+        self.record.is_placeholder = !self.options.may_found && !self.record.has_cluster();
+        if let Some(name) = &self.options.confirmed_cluster_name {
+            self.record.cluster_name = Some(name.clone());
+        }
         Ok(self.save_cluster_file().await?)
     }
 
@@ -399,6 +421,7 @@ impl OpenNode {
         }
         self.record.set_table(table);
         (self.record.is_stand_in, self.record.is_access_unchecked) = (false, true);
+        self.record.is_placeholder = false;
         if let BootstrapMode::Joining(welcome) = &self.options.beginning
             && let Some(member) = self.record.member_mut(NodeId(welcome.from))
         {

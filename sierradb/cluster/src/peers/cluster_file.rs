@@ -49,7 +49,10 @@ pub(crate) struct ClusterFile {
     /// settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_access_unchecked: bool,
-    /// The cluster name received when joining. It is used if the settings have none.
+    /// Whether the directory was created by a server that may not create a database, and is not a member yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_placeholder: bool,
+    /// The cluster name. Older releases record it only when joining, and only if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
     /// The cluster's order clock (the clock that orders events across buckets) when this directory founded or joined

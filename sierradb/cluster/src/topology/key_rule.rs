@@ -27,7 +27,8 @@ pub fn with_key_rule(id: u128, rule: KeyRule) -> u128 {
 }
 
 impl ClusterSpec {
-    pub(crate) fn key_rule(&self) -> KeyRule {
+    /// Returns the key rule of the cluster.
+    pub fn key_rule(&self) -> KeyRule {
         let marked = RULE_PREFIXES.into_iter().find(|it| self.cluster.as_bytes().starts_with(it.1));
         marked.map_or(KeyRule::WholeName, |(rule, _)| rule)
     }

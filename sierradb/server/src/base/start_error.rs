@@ -51,6 +51,14 @@ pub enum StartError {
     )]
     Founder { dir: PathBuf },
     #[error(
+        "WRONG_CLUSTER: cluster.name is {configured:?}, but the cluster of data directory {dir} {actual}, and cannot be renamed. If this node is its member, correct or remove cluster.name. To make a separate cluster from copies, run `sierradb recover` on them first, or use `sierradb restore` with a backup", dir = dir.display()
+    )]
+    ClusterName { dir: PathBuf, configured: String, actual: String },
+    #[error(
+        "NO_DATABASE: data directory {dir} holds no database, and storage.allow_create is false. Check that the disk is mounted. If the data is lost, restore a backup. To create a new database, start once with storage.allow_create = true", dir = dir.display()
+    )]
+    NoDatabase { dir: PathBuf },
+    #[error(
         "partition.key_rule is {configured} but the data directory was created with {stored}; it cannot be changed"
     )]
     KeyRule { configured: &'static str, stored: &'static str },
@@ -68,6 +76,8 @@ impl StartError {
             Self::Config { .. }
             | Self::Member { .. }
             | Self::Founder { .. }
+            | Self::ClusterName { .. }
+            | Self::NoDatabase { .. }
             | Self::KeyRule { .. } => true,
             Self::Join(
                 JoinError::StaleCopy { .. }

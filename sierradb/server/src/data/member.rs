@@ -3,7 +3,7 @@
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
 //! single-node, founds a cluster, joins one or resumes as a member. `bootstrap` makes that decision for a directory that is not a
 //! member yet, with `named` and `survey` if the node has a name. `links` owns the cluster port, and `join` asks an existing node for admission.
-//! `features` enables the flags of a new cluster.
+//! `cluster_name` checks the name of a member, and `features` enables the flags of a new cluster.
 //!
 //! Invariants:
 //! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
@@ -12,6 +12,7 @@
 //! - A joining node asks for a node index only after it has bound its ports and written to its directory.
 
 mod bootstrap;
+mod cluster_name;
 mod features;
 pub(crate) mod join;
 pub(crate) mod key_rule;
@@ -28,6 +29,7 @@ use sierradb_cluster::{
     with_key_rule,
 };
 use sierradb_io::{Io, NodeId, Shutdown, TaskName};
+use sierradb_protocol::KeyRule;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
@@ -37,6 +39,7 @@ use self::links::ClusterPort;
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::start_error::StartError;
 use crate::data::client_port::ClientPort;
+use crate::data::creation;
 use crate::data::marker_files::{is_new_database, mark_if_new};
 use crate::data::node_key::{self, IdentityError};
 
@@ -78,6 +81,7 @@ pub(crate) async fn start(
             text: "cluster.seeds requires node.count above 1, unless the data directory belongs to a cluster. If it should, check that its disk is mounted. To replace a lost disk, pass --node-index and --join <client address of a member>".to_owned(),
         });
     }
+    cluster.admission.members = known.as_ref().map(|it| it.peer_keys.clone()).unwrap_or_default();
     let port = match ClusterPort::bind(io, config, &cluster).await {
         Ok(port) => port,
         Err(error) if is_node => return Err(error),
@@ -128,6 +132,10 @@ async fn start_on_port(
     let known = Node::stored_membership(io, &config.dir).await?;
     let asks_seeds = cluster.name_at_seeds().is_some();
     let member = known.as_ref().filter(|it| it.is_member && !(it.is_removed && asks_seeds));
+    let is_name_confirmed = match member {
+        Some(member) => cluster_name::check(io, config, cluster, port, member).await?,
+        None => false,
+    };
     let is_lone = |it: &StoredMembership| !it.has_peers && !it.has_changed && it.charter.is_some();
     let found = match member.filter(|it| !(asks_seeds && is_lone(it))) {
         None => {
@@ -146,7 +154,8 @@ async fn start_on_port(
         Beginning::Configured => (false, None),
     };
     let told = welcome.as_ref().and_then(JoinInfo::cluster_name);
-    let name = told.or(member.and_then(|member| member.cluster_name.as_deref()));
+    let recorded = member.filter(|_| !is_name_confirmed).and_then(|it| it.cluster_name.as_deref());
+    let name = told.or(recorded);
     if let Some(name) =
         name.filter(|_| !cluster.is_name_chosen && (cluster.count == 1 || asks_seeds))
     {
@@ -182,8 +191,14 @@ async fn start_on_port(
             (own, BootstrapMode::Alone { factor: cluster.factor })
         }
     };
+    // A node that joins records the name that it is told.
+    let is_name_confirmed =
+        is_name_confirmed || member.is_none() && !matches!(beginning, BootstrapMode::Joining(_));
+    let may_create = creation::check(io, config).await;
+    let may_found = may_create.is_ok();
     let has_own_rule = matches!(beginning, BootstrapMode::Alone { .. }) && !had_peers;
     if has_own_rule {
+        may_create?;
         key_rule::create_data_dir(io, config).await?;
     }
     let is_founding = matches!(beginning, BootstrapMode::Together { .. }) && asks_seeds;
@@ -194,6 +209,8 @@ async fn start_on_port(
     let options = NodeOptions {
         client_address: config.network.client_address.clone(),
         cluster_name: if is_named { cluster.name.clone() } else { String::new() },
+        confirmed_cluster_name: is_name_confirmed.then(|| cluster.name.clone()),
+        may_found,
         first_start_wait: port.discovery_timeout(),
         zone: cluster.zone.clone(),
         name: cluster.node_name.clone(),
@@ -344,29 +361,38 @@ fn founding_id(
         spec.initial_imbalance().max(1)
     };
     let mut best = (imbalance(id), id);
-    for attempt in 0..PLACEMENT_ATTEMPTS {
+    for variant in id_variants(id, config.key_rule) {
         if best.0 == 1 {
             break;
         }
-        let variant = xxh3_128(&[id.to_le_bytes().as_slice(), &[attempt]].concat());
-        let variant = with_key_rule(variant, config.key_rule);
         best = best.min((imbalance(variant), variant));
     }
     best.1
+}
+
+fn id_variants(id: u128, rule: KeyRule) -> impl Iterator<Item = u128> {
+    let variant = move |attempt| xxh3_128(&[id.to_le_bytes().as_slice(), &[attempt]].concat());
+    (0..PLACEMENT_ATTEMPTS).map(move |attempt| with_key_rule(variant(attempt), rule))
+}
+
+/// Returns whether founders with the cluster name `name` have chosen the id of `charter`.
+fn was_founded_as(charter: &ClusterSpec, name: &str) -> bool {
+    let counts = [charter.founders, charter.factor, charter.partition_count, charter.bucket_count];
+    let rule = charter.key_rule();
+    let id = hash_settings(counts, charter.segment_size_bytes, name, rule);
+    id_variants(id, rule).chain([id]).any(|it| it == charter.cluster.as_u128())
 }
 
 /// Derives the cluster id from the settings that all nodes must share: cluster name, node count, replication factor,
 /// partition count, bucket count, segment size and key rule.
 fn cluster_id(config: &Config, cluster: &ClusterConfig) -> u128 {
     let sizes = &config.database;
-    let numbers = [
-        u64::from(cluster.count),
-        u64::from(cluster.factor),
-        u64::from(sizes.partition_count),
-        u64::from(sizes.bucket_count),
-        sizes.segment_size_bytes,
-    ];
-    let numbers: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
-    let id = xxh3_128(&[numbers.as_slice(), cluster.name.as_bytes()].concat());
-    with_key_rule(id, config.key_rule)
+    let counts = [cluster.count, cluster.factor, sizes.partition_count, sizes.bucket_count];
+    hash_settings(counts, sizes.segment_size_bytes, &cluster.name, config.key_rule)
+}
+
+fn hash_settings(counts: [u16; 4], segment_size_bytes: u64, name: &str, rule: KeyRule) -> u128 {
+    let numbers = counts.into_iter().map(u64::from).chain([segment_size_bytes]);
+    let numbers: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
+    with_key_rule(xxh3_128(&[numbers.as_slice(), name.as_bytes()].concat()), rule)
 }

@@ -7,6 +7,7 @@
 pub(crate) mod client_port;
 pub(crate) mod compression;
 pub(crate) mod coordinator;
+pub(crate) mod creation;
 pub(crate) mod marker_files;
 pub(crate) mod member;
 pub(crate) mod node_key;

@@ -45,7 +45,7 @@ pub(crate) async fn peer_id(io: &Io, dir: &Path) -> Result<String, IdentityError
     derive_peer_id(load_or_create(io, dir).await?)
 }
 
-async fn read(io: &Io, dir: &Path) -> Result<Option<[u8; SECRET_LEN]>, IdentityError> {
+pub(crate) async fn read(io: &Io, dir: &Path) -> Result<Option<[u8; SECRET_LEN]>, IdentityError> {
     let path = dir.join(FILE);
     let file = match io.disk().open(&path, OpenOptions::READ).await {
         Ok(file) => file,

@@ -1,8 +1,10 @@
 //! A server on a simulated machine, for tests of timing. Simulated time does not depend on the load of the test machine.
 
+mod admission;
 mod cluster;
 mod groups;
 mod lagging;
+mod machines;
 mod net;
 mod nodes;
 mod placement;

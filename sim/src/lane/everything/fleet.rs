@@ -389,6 +389,7 @@ impl Fleet {
         let mut settings = self.spec.server_settings();
         let mut set = |key: &str, value: String| settings.insert(key.to_owned(), value);
         set("network.client_address", format!("'{}'", machine.address()));
+        set("cluster.secret", "'none'".to_owned()); // plain TCP cannot prove a secret
         if self.addresses.has_moved(&machine.name) {
             set("network.cluster_address", self.addresses.toml_value(&machine.name));
         }

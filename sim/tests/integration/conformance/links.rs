@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb_io::sim::{SimConfig, SimHost, TaskCleanup, check_link_conformance};
 use sierradb_io::{ClusterLink, Fut, NodeId};
-use sierradb_net::{LinkOptions, LinkPort, Links};
+use sierradb_net::{Admission, LinkOptions, LinkPort, Links};
 use sim::net::TurmoilNet;
 
 const NODES: u32 = 3;
@@ -36,8 +36,12 @@ fn cluster_links_pass_the_conformance_suite_over_simulated_tcp() {
                 let links = |life: u32| {
                     let port = PORT + u16::try_from(life).unwrap();
                     let seeds = (1..=NODES).map(|peer| format!("/dns4/n{peer}/tcp/{}", PORT + 1));
-                    let options =
-                        LinkOptions { node: NodeId(node), cluster: 7, seeds: seeds.collect() };
+                    let options = LinkOptions {
+                        node: NodeId(node),
+                        cluster: 7,
+                        seeds: seeds.collect(),
+                        admission: Admission::open(),
+                    };
                     let io = io.clone();
                     let links: Fut<'static, Arc<dyn ClusterLink>> = Box::pin(async move {
                         let port = LinkPort::bind(io.clone(), ([0, 0, 0, 0], port).into()).await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 pub use self::cluster::ClusterConfig;
 use self::cluster::check_nodes;
+pub(crate) use self::cluster::is_loopback_address;
 use crate::base::config::keys::{self, SEGMENT_SIZE_BYTES, ValueKind};
 use crate::base::config::load::{ConfigError, LoadedSettings, empty_file_hint};
 use crate::base::config::tls::{PlaintextPolicy, TlsConfig};
@@ -24,7 +25,7 @@ use sierradb_protocol::KeyRule;
 /// The minimum length of the cluster secret. Anyone who can reach a node could brute-force a short one offline.
 const CLUSTER_SECRET_MIN_BYTES: usize = 16;
 
-/// The special value of `cluster.previous_secret` which means that the cluster previously had no secret.
+/// The value of `cluster.secret` and `cluster.previous_secret` that stands for no secret.
 const NO_SECRET: &str = "none";
 
 /// The validated configuration of a server.
@@ -32,6 +33,8 @@ const NO_SECRET: &str = "none";
 pub struct Config {
     /// Data directory.
     pub dir: PathBuf,
+    /// Whether the server may create a database if `dir` holds none.
+    pub may_create: bool,
     /// Log filter.
     pub log: String,
     /// A handle for changing the log filter at runtime; `None` unless logging has been started.
@@ -321,6 +324,7 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
     database.validate().map_err(|err| ConfigError(err.to_string()))?;
     Ok(Config {
         dir,
+        may_create: settings.boolean("storage.allow_create"),
         log: settings.text("log").unwrap_or_default(),
         log_control: None,
         network,
@@ -353,7 +357,7 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
         users_file: settings.path("auth.users_file", machine),
         join_user: settings.text("cluster.join_user"),
         join_password: settings.text("cluster.join_password"),
-        cluster_secret: settings.text("cluster.secret"),
+        cluster_secret: settings.text("cluster.secret").filter(|secret| secret != NO_SECRET),
         previous_cluster_secret: settings
             .text("cluster.previous_secret")
             .map(|secret| (secret != NO_SECRET).then_some(secret)),
@@ -368,14 +372,14 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
 }
 
 fn check_secrets(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
-    let is_short = |secret: &String| secret.len() < CLUSTER_SECRET_MIN_BYTES;
+    let is_short = |secret: &String| secret != NO_SECRET && secret.len() < CLUSTER_SECRET_MIN_BYTES;
     if settings.text("cluster.secret").as_ref().is_some_and(is_short) {
         return config_error(format!(
-            "cluster.secret must be at least {CLUSTER_SECRET_MIN_BYTES} bytes long; generate one with `openssl rand -hex 32`"
+            "cluster.secret must be at least {CLUSTER_SECRET_MIN_BYTES} bytes long; generate one with `openssl rand -hex 32`. To admit everyone who can reach the cluster port, set it to `{NO_SECRET}`"
         ));
     }
     if let Some(previous) = settings.text("cluster.previous_secret") {
-        if previous != NO_SECRET && is_short(&previous) {
+        if is_short(&previous) {
             return config_error(format!(
                 "cluster.previous_secret must be the old cluster.secret ({CLUSTER_SECRET_MIN_BYTES} bytes or more), or `{NO_SECRET}` if the cluster had no secret"
             ));

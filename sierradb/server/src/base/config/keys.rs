@@ -142,8 +142,8 @@ pub const KEYS: &[Key] = &[
         "User that this node logs in as to join a cluster. It needs permission for `ECLUSTER`",
     ),
     key("cluster.name", ValueKind::Text, Some(DEFAULT_CLUSTER_NAME)).help(
-        "Name of the cluster, 1 to 255 bytes. Nodes with a different name are refused. A joining \
-         node without this setting adopts the name of the cluster",
+        "Name of the cluster, 1 to 255 bytes. A node with a different name cannot join, and a member \
+         does not start. A joining node without this setting adopts the name of the cluster",
     ),
     key("cluster.previous_secret", ValueKind::Secret, None).help(
         "Old `cluster.secret`, which is still accepted while you change the secret one node at a \
@@ -157,7 +157,7 @@ pub const KEYS: &[Key] = &[
     ),
     key("cluster.secret", ValueKind::Secret, None).help(
         "Shared secret of at least 16 bytes. Only nodes with the same secret can connect to each \
-         other. If unset, the cluster port requires no secret",
+         other. If unset, a node admits no new node from another machine. `none` admits everyone",
     ),
     key("cluster.secret_file", ValueKind::Text, None)
         .help("File that holds `cluster.secret`. A line break at its end is ignored"),
@@ -188,11 +188,13 @@ pub const KEYS: &[Key] = &[
     ),
     key("network.client_address", ValueKind::Text, Some("127.0.0.1:9090")).help(
         "Address (host:port) on which the server listens for clients. The default serves only this \
-         machine, and `0.0.0.0:9090` serves all. Port 0 picks a free port",
+         machine, and `0.0.0.0:9090` serves all. That is the default of a node that has \
+         `auth.password` and seeks other nodes beyond loopback. Port 0 picks a free port",
     ),
     key("network.cluster_address", ValueKind::Text, Some("/ip4/0.0.0.0/tcp/0")).help(
         "Address, as a multiaddr, on which the server listens for other nodes. Port 0 picks a \
-         free port; seeds and joining need a fixed one",
+         free port; seeds and joining need a fixed one. The default host is 127.0.0.1 if the client \
+         address and all seeds are on loopback, and mDNS does not search beyond this machine",
     ),
     key("network.cluster_enabled", ValueKind::Switch, Some("true"))
         .help("Allow connections with other nodes. `false` is valid only for a single-node server"),
@@ -280,6 +282,11 @@ pub const KEYS: &[Key] = &[
     key("segment.size_bytes", at_least(0), Some("268435456")).help(
         "Size in bytes at which a segment file is sealed and a new one is started, from 131072 to \
          10737418240. Fixed when the data directory is created",
+    ),
+    key("storage.allow_create", ValueKind::Switch, Some("true")).help(
+        "Create a database if the data directory holds none. Turn it off after the first start, so that \
+         lost or unmounted disks never lead to a new, empty database. An empty node can still join a \
+         cluster or replace a member",
     ),
     key("storage.min_free_bytes", at_least(0), Some("67108864"))
         .help("Free disk space in bytes below which appends are refused. Reads continue"),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use sierradb_net::TlsFiles;
+use sierradb_net::{TlsFiles, is_same_machine};
 
 /// TLS on the client port.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ impl PlaintextPolicy {
     pub(crate) fn allows(self, peer: IpAddr, own: IpAddr) -> bool {
         match self {
             Self::Nobody => false,
-            Self::Local => peer.to_canonical().is_loopback() || peer == own,
+            Self::Local => is_same_machine(own, peer),
             Self::Anybody => true,
         }
     }

@@ -21,6 +21,7 @@ use super::{to_node_id, with_cluster_sizes};
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::start_error::StartError;
 use crate::data::client_port::ClientPort;
+use crate::data::creation;
 use crate::data::member::join::{ClusterPreview, ContactNode, JoinFailure};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -168,6 +169,7 @@ impl<'a> Bootstrapper<'a> {
             let of_seed =
                 || seeds.first().map(|(seed, found)| self.explain_seed_conflict(seed, *found));
             let Some(reason) = lasting_reason.clone().or_else(of_seed) else {
+                creation::check(self.io, self.config).await?;
                 self.log_creation();
                 return Ok(None);
             };
@@ -263,10 +265,8 @@ impl<'a> Bootstrapper<'a> {
         else {
             return Ok(None);
         };
-        if node.is_none() {
-            self.check_cluster_name(welcome.cluster_name())
-                .map_err(|it| admission_error(&from, it.cause))?;
-        }
+        self.check_cluster_name(welcome.cluster_name())
+            .map_err(|it| admission_error(&from, it.cause))?;
         tracing::info!(target: "sierradb_server::member::place", "waiting to replace node {} in the cluster of {from}", welcome.node().0 - 1);
         Ok(Some(welcome))
     }
@@ -378,6 +378,7 @@ impl<'a> Bootstrapper<'a> {
         let (at, own_cluster) = (&welcome.address, welcome.charter().cluster.as_u128());
         let own_address =
             links.probe(at, own_cluster).await.map_err(|error| unreachable_error(at, &error))?;
+        self.check_cluster_name(name.as_deref())?;
         if mutant!(self.io, empty_disk_joins_anew) {
             return Ok(None);
         }
@@ -412,7 +413,6 @@ impl<'a> Bootstrapper<'a> {
                 None => {}
             }
         }
-        self.check_cluster_name(name.as_deref())?;
         Ok(self.cluster.index)
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sierradb_io::{Io, NodeId};
-use sierradb_net::{LinkOptions, LinkPort, Links, multiaddr};
+use sierradb_net::{Admission, LinkOptions, LinkPort, Links, multiaddr};
 #[cfg(feature = "libp2p")]
 use sierradb_net::{MdnsMode, P2pOptions};
 
@@ -20,6 +20,7 @@ pub(super) struct ClusterPort {
     call_wait: Duration,
     secret: Option<String>,
     previous_secret: Option<Option<String>>,
+    admission: Admission,
 }
 
 impl ClusterPort {
@@ -36,6 +37,7 @@ impl ClusterPort {
             call_wait: cluster.call_wait,
             secret: config.cluster_secret.clone(),
             previous_secret: config.previous_cluster_secret.clone(),
+            admission: cluster.admission.clone(),
         })
     }
 
@@ -54,8 +56,12 @@ impl ClusterPort {
         key: [u8; 32],
     ) -> Result<Links, StartError> {
         tracing::info!(target: "sierradb_net", "listening for other nodes on {}", multiaddr(self.port.local_addr()));
-        let options = LinkOptions { node, cluster, seeds: settings.seeds.clone() };
-        self.create_links(options, key, settings.mdns_scope)
+        self.create_links(self.options(node, cluster, &settings.seeds), key, settings.mdns_scope)
+    }
+
+    /// Creates links with which a member can only visit other nodes, which know it by its `key`.
+    pub(super) fn visitor_links(&self, key: [u8; 32]) -> Result<Links, StartError> {
+        self.create_links(self.options(Links::UNASSIGNED, 0, &[]), key, MdnsScope::Off)
     }
 
     /// Creates network links for a server that is not a cluster member yet. They use a temporary random key.
@@ -67,7 +73,11 @@ impl ClusterPort {
     ) -> Result<Links, StartError> {
         let mut key = [0; 32];
         self.io.entropy().fill_secret(&mut key);
-        self.create_links(LinkOptions { node, cluster, seeds: seeds.to_vec() }, key, MdnsScope::Off)
+        self.create_links(self.options(node, cluster, seeds), key, MdnsScope::Off)
+    }
+
+    fn options(&self, node: NodeId, cluster: u128, seeds: &[String]) -> LinkOptions {
+        LinkOptions { node, cluster, seeds: seeds.to_vec(), admission: self.admission.clone() }
     }
 
     #[cfg_attr(not(feature = "libp2p"), expect(unused_variables, reason = "only used by libp2p"))]
@@ -91,7 +101,7 @@ impl ClusterPort {
                 .map_err(|cause| StartError::Links { cause });
         }
         if self.secret.is_some() || self.previous_secret.is_some() {
-            let text = "cluster.secret requires libp2p links, but this server uses plain TCP links; use a build with the libp2p feature"
+            let text = "cluster.secret requires libp2p links, but this server uses plain TCP links; set it to `none`, or use a build with the libp2p feature"
                 .to_owned();
             return Err(StartError::Config { text });
         }

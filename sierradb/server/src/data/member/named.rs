@@ -20,6 +20,7 @@ use super::to_node_id;
 use crate::base::config::{ClusterConfig, Config};
 use crate::base::messages::format_id_list;
 use crate::base::start_error::StartError;
+use crate::data::creation;
 
 /// The pause between two rounds of visits.
 const SURVEY_PAUSE: Duration = Duration::from_millis(500);
@@ -37,6 +38,7 @@ impl Bootstrapper<'_> {
         let mut own = Candidate { founder: self.cluster.founder_index, directory };
         let links =
             self.port.non_member_links(Links::UNASSIGNED, founders_id(self.cluster), &[])?;
+        let may_create = creation::check(self.io, self.config).await;
         let (clock, dir) = (self.io.clock(), self.config.dir.display());
         let (mut round, mut first_since, mut told) = (0, None, (String::new(), clock.now()));
         loop {
@@ -75,6 +77,12 @@ impl Bootstrapper<'_> {
                         Err(reason) => Decision::Blocked(reason),
                     }
                 }
+            };
+            let creates = decision == Decision::FoundTogether
+                || decision == Decision::BecomeFirst && directory == DirectoryState::Empty;
+            let decision = match &may_create {
+                Err(error) if creates => Decision::Blocked(error.to_string()),
+                _ => decision,
             };
             let now = clock.now();
             first_since = (decision == Decision::BecomeFirst).then(|| first_since.unwrap_or(now));
@@ -182,6 +190,9 @@ impl Bootstrapper<'_> {
         }
         if let Some(beginning) = self.known_place(name, cluster) {
             return Ok(Ok(beginning));
+        }
+        if let Err(reason) = member.check_reachable() {
+            return Ok(Err(reason));
         }
         let host = ContactNode::at_seed(self.io, self.config, member);
         match self.join_as_new(name, &host, &member.welcome, links).await? {
@@ -318,7 +329,11 @@ pub(super) async fn request_replacement(
         round += 1;
         let Some(member) = members.get(round % members.len().max(1)) else { continue };
         let host = ContactNode::at_seed(io, config, member);
-        match host.request_replacement(welcome.node()).await {
+        let asked = match member.check_reachable() {
+            Ok(()) => host.request_replacement(welcome.node()).await,
+            Err(cause) => Err(JoinFailure { cause, is_transient: true }),
+        };
+        match asked {
             Ok(()) => io.mark(site!("node.replaced_itself")),
             Err(failure) if failure.cause != told => {
                 tracing::warn!(

@@ -13,8 +13,11 @@ use sierradb_io::cold_sort_by_key;
 use sierradb_net::{Candidate, DirectoryState, Links, ProbeError, Visited, host_and_port};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::base::config::check::is_loopback_address;
 use crate::base::config::{ClusterConfig, DEFAULT_CLUSTER_NAME};
 use crate::base::messages::format_id_list;
+
+const NO_SECRET: &str = "runs on another machine, and is refused without a cluster secret. Give all nodes the same cluster.secret";
 
 /// The answers of one round of visits.
 #[derive(Debug, Default)]
@@ -35,6 +38,21 @@ pub(super) struct SeedMember {
     pub(super) client_address: String,
     /// The DNS name of its seed, for which its certificate is issued.
     pub(super) seed_name: Option<String>,
+    /// Whether it runs on this machine.
+    is_local: bool,
+}
+
+impl SeedMember {
+    /// Fails if `client_address` would lead to this machine instead of the member's, where another server may get the password.
+    pub(super) fn check_reachable(&self) -> Result<(), String> {
+        if self.is_local || !is_loopback_address(&self.client_address) {
+            return Ok(());
+        }
+        Err(format!(
+            "the node at {} serves clients only on its own machine, at {}, so this node cannot log in there. Set network.client_address on that node, for example to 0.0.0.0:9090",
+            self.welcome.address, self.client_address
+        ))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,8 +110,11 @@ impl Survey {
     /// Forbids creating a cluster if a member of one with the same name has connected to this node, and still answers.
     /// Anybody can connect, so that member is never asked for a place or given a password.
     pub(super) async fn check_caller(&mut self, links: &Links, cluster: &ClusterConfig) {
-        if let Some(address) = links.last_caller()
-            && let Ok(Visited::Node(node, message)) = links.visit(&address).await
+        let Some(address) = links.last_caller() else { return };
+        let answer = links.visit(&address).await;
+        if answer == Err(ProbeError::NoSecret) {
+            self.conflict = Some(format!("the node at {address} {NO_SECRET}"));
+        } else if let Ok(Visited::Node { node, message, .. }) = answer
             && let Some(VisitedNode::Member { welcome, .. }) =
                 VisitedNode::decode(node, &address, &message)
             && cluster_name_of(&welcome) == cluster.name
@@ -116,6 +137,7 @@ impl Survey {
         const UNKNOWN: &str = "answers but fails the handshake. If this lasts, check that the seed is a cluster address, and that both nodes have the same cluster.secret";
         let (index, state) = match answer {
             Ok(Visited::Own) | Err(ProbeError::Unreachable(_)) => return Ok(()),
+            Err(ProbeError::NoSecret) => return Err(NO_SECRET),
             Err(_) => return Err(UNKNOWN),
             Ok(Visited::Unassigned { cluster: Links::FOUNDING, .. }) => {
                 return Err(
@@ -141,13 +163,14 @@ impl Survey {
                     (Some(index), DirectoryState::HasEvents) => (index, FounderState::HasEvents),
                 }
             }
-            Ok(Visited::Node(node, message)) => {
+            Ok(Visited::Node { node, message, is_local }) => {
                 match VisitedNode::decode(node, address, &message).ok_or(UNKNOWN)? {
                     VisitedNode::Member { welcome, client_address } => {
                         self.members.push(SeedMember {
                             welcome: *welcome,
                             client_address,
                             seed_name,
+                            is_local,
                         });
                         return Ok(());
                     }

@@ -10,7 +10,7 @@ use sierradb_cluster::{
     TableError, Zone,
 };
 use sierradb_io::NodeId;
-use sierradb_net::multiaddr;
+use sierradb_net::{is_same_machine, multiaddr};
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal, Value};
 
@@ -66,7 +66,7 @@ pub(crate) fn run(caller: &Caller<'_>, query: ECluster) -> Work {
         | ECluster::Keep(_)
         | ECluster::Remove(_)
         | ECluster::MovesPause
-        | ECluster::MovesResume => return change_membership(shared, query),
+        | ECluster::MovesResume => return change_membership(caller, query),
         ECluster::Help => Reply::Help("ECLUSTER"),
     })
 }
@@ -98,11 +98,15 @@ fn transfer_leadership(shared: &Shared, bucket: u16, node: u16) -> Work {
     Work::Read { future, partition: None }
 }
 
-fn change_membership(shared: &Shared, query: ECluster) -> Work {
-    let Some(member) = shared.database.node().cloned() else {
+fn change_membership(caller: &Caller<'_>, query: ECluster) -> Work {
+    let Some(member) = caller.shared.database.node().cloned() else {
         let rule = "this is a single-node server; restart it with --allow-join and --cluster-address to let other nodes join";
         return Work::Done(Refusal::Invalid { rule: rule.to_owned() }.into());
     };
+    if needs_secret(caller, &query) {
+        let rule = "this cluster has no cluster.secret, so it admits new nodes only while all nodes are on one machine. Give all nodes the same cluster.secret, or set it to `none`";
+        return Work::Done(Refusal::Invalid { rule: rule.to_owned() }.into());
+    }
     let future = Box::pin(async move {
         apply_member_change(&member, query).await.unwrap_or_else(|error| match error {
             TableError::NoLeader => Refusal::ChangeUnconfirmed.into(),
@@ -110,6 +114,20 @@ fn change_membership(shared: &Shared, query: ECluster) -> Work {
         })
     });
     Work::Read { future, partition: None }
+}
+
+/// Whether `query` would admit a directory to which some member gives no link.
+fn needs_secret(Caller { shared, client, .. }: &Caller<'_>, query: &ECluster) -> bool {
+    let cluster = shared.config.cluster.as_ref().filter(|_| shared.config.cluster_secret.is_none());
+    let Some(admission) = cluster.map(|it| &it.admission).filter(|it| !it.is_open) else {
+        return false;
+    };
+    match query {
+        // The new node sends this request itself.
+        ECluster::Join { .. } if !is_same_machine(client.laddr.ip(), client.addr.ip()) => true,
+        ECluster::Join { .. } | ECluster::Replace(_) => admission.has_remote_member(),
+        _ => false,
+    }
 }
 
 async fn apply_member_change(member: &Node, query: ECluster) -> Result<Reply, TableError> {

@@ -1,12 +1,12 @@
 //! Validates the settings of nodes, replication and the cluster network.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use sierradb_cluster::{NodeName, Zone};
-use sierradb_net::{host_and_port, socket_addr};
+use sierradb_net::{Admission, host_and_port, multiaddr, socket_addr};
 
-use super::{MdnsScope, Settings, Transport, config_error, split_address};
+use super::{MdnsScope, NO_SECRET, Settings, Transport, config_error, split_address};
 use crate::base::config::load::ConfigError;
 use crate::base::config::value::Value;
 
@@ -47,6 +47,8 @@ pub struct ClusterConfig {
     pub seeds: Vec<String>,
     /// The scope of mDNS discovery of other nodes.
     pub mdns_scope: MdnsScope,
+    /// The peers that are admitted without a secret. Startup adds the recorded members.
+    pub admission: Admission,
     /// The transport between nodes.
     pub transport: Transport,
     /// How long a node with an empty data directory waits to hear from an existing cluster before it creates a
@@ -114,6 +116,15 @@ pub(super) fn check_nodes(
         }
         true => MdnsScope::ThisMachine,
     };
+    let is_loopback_seed = |seed: &String| host_and_port(seed).is_some_and(|it| is_loopback(&it.0));
+    let seeks_other_machines = mdns_scope == MdnsScope::LocalNetwork
+        || !seeds.iter().all(is_loopback_seed)
+        || join.as_deref().is_some_and(|it| !is_loopback_address(it));
+    let client_address = settings.text("network.client_address").unwrap_or_default();
+    if count > 1 && !seeks_other_machines && is_loopback_address(&client_address) {
+        let loopback = multiaddr((Ipv4Addr::LOCALHOST, 0).into());
+        change_default(settings, "network.cluster_address", loopback);
+    }
     let cluster_address = settings.text("network.cluster_address").unwrap_or_default();
     let listen = socket_addr(&cluster_address).ok_or_else(|| {
         ConfigError(format!(
@@ -145,6 +156,15 @@ pub(super) fn check_nodes(
     if count == 1 && !may_grow && !seeds.is_empty() {
         return config_error("cluster.seeds requires node.count above 1");
     }
+    // Clients and new nodes of a cluster of several machines need its client ports, which a password protects.
+    let spans_machines =
+        (count > 1 || may_grow) && seeks_other_machines || is_first && !listen.ip().is_loopback();
+    if spans_machines
+        && ["auth.password", "auth.password_file"].iter().any(|it| settings.is_explicit(it))
+    {
+        change_default(settings, "network.client_address", "0.0.0.0:9090".to_owned());
+    }
+    let is_open = settings.text("cluster.secret").as_deref() == Some(NO_SECRET);
     // The upper bound for the replication factor.
     let nodes = if is_first || join.is_some() || asks_seeds && count == 1 {
         u64::from(u16::MAX)
@@ -176,9 +196,28 @@ pub(super) fn check_nodes(
         listen,
         seeds,
         mdns_scope,
+        admission: if is_open { Admission::open() } else { Admission::default() },
         transport: Transport::Libp2p,
         call_wait: sierradb_net::limits::LINK_FOREIGN_DIAL_WAIT,
     }))
+}
+
+/// Replaces the value of a setting, unless it was given explicitly.
+fn change_default(settings: &mut Settings, name: &'static str, value: String) {
+    if !settings.is_explicit(name) {
+        settings.map.remove(name);
+        settings.set_default(name, Value::Text(value));
+    }
+}
+
+/// Whether `host:port` leads to the machine that connects to it.
+pub(crate) fn is_loopback_address(address: &str) -> bool {
+    split_address(address).is_some_and(|(host, _)| is_loopback(host))
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 fn is_client_address(address: &str) -> bool {
