@@ -73,6 +73,14 @@ pub fn required_permissions(request: &[Bytes]) -> Option<Vec<Permission>> {
     Some([vec![Permission::Command(name)], streams].concat())
 }
 
+/// Like [`required_permissions`], for a request of `user`, who needs none to ask about its own permissions.
+pub fn required_permissions_of(user: &str, request: &[Bytes]) -> Option<Vec<Permission>> {
+    match AnyCommand::from_args(request).ok()? {
+        AnyCommand::AclDryRun(it) if it.user == user.as_bytes() => Some(Vec::new()),
+        _ => required_permissions(request),
+    }
+}
+
 /// For an `EGROUP` request on a group named `of:<prefix>`, returns the permission that the group's filter requires:
 /// read access to all streams with that prefix.
 pub fn group_permission(request: &[Bytes]) -> Option<Permission> {

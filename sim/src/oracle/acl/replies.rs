@@ -7,7 +7,7 @@ use sierradb_protocol::reply::Fields;
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::categories::ALWAYS_ALLOWED;
-use super::permissions::{Permission, group_permission, required_permissions};
+use super::permissions::{Permission, group_permission, required_permissions_of};
 use super::user::User;
 use super::{Access, AclModel, HistoryCursor};
 use crate::violation::{CheckResult, require};
@@ -58,7 +58,8 @@ impl AclModel {
         request: &[Bytes],
     ) -> PendingAclCheck {
         let watch = self.cursor(ctx, machine);
-        let (needs, group_need) = (required_permissions(request), group_permission(request));
+        let (needs, group_need) =
+            (required_permissions_of(user, request), group_permission(request));
         let user = user.to_owned();
         PendingAclCheck { watch, user, request: request.to_vec(), needs, group_need }
     }
@@ -128,7 +129,7 @@ impl AclModel {
     ) -> CheckResult {
         let tables = self.possible_tables(ctx, watch).filter(|_| !is_overload(reply));
         let Some(tables) = tables else { return Ok(()) };
-        let (user, needs) = ("default".to_owned(), required_permissions(request));
+        let (user, needs) = ("default".to_owned(), required_permissions_of("default", request));
         let ticket =
             PendingAclCheck { watch, user, request: request.to_vec(), needs, group_need: None };
         let users: Vec<&User> = tables.iter().filter_map(|it| it.get("default")).collect();

@@ -14,7 +14,7 @@ use super::setup::VIEWER;
 use super::{edits, pick, requests};
 use crate::oracle::acl::categories::{self, CATEGORIES, EMPTY_CATEGORIES};
 use crate::oracle::acl::passwords::without_salts;
-use crate::oracle::acl::permissions::{Permission, command_name, required_permissions};
+use crate::oracle::acl::permissions::{Permission, command_name, required_permissions_of};
 use crate::oracle::acl::user::User;
 use crate::oracle::acl::users_file::{AclChange, AnonymousAccess, UserTable, acl_list};
 use crate::oracle::shared_users::is_reserved;
@@ -118,7 +118,9 @@ fn expected_dry_run(users: &UserTable, name: &str, request: &[Bytes]) -> Value {
     };
     let invalid = |it: &ParseError| Value::Error { code: it.code(), text: it.to_string() };
     match AnyCommand::from_args(request) {
-        Ok(_) => denial(&required_permissions(request).unwrap_or_default()).unwrap_or_else(ok),
+        Ok(_) => {
+            denial(&required_permissions_of(name, request).unwrap_or_default()).unwrap_or_else(ok)
+        }
         Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
             let command = Quoted::new(request.first().map_or(&[], |it| it));
             error(format!("Command {command} not found"))

@@ -80,7 +80,8 @@ pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Rep
 
 /// Runs `ACL DRYRUN`. As in Redis, a denial is returned as a string, not as an error.
 pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
-    let Some(user) = caller.shared.users.get(&command.user) else {
+    let own = caller.state.user.clone().filter(|it| command.user == it.name.as_bytes());
+    let Some(user) = own.or_else(|| caller.shared.users.get(&command.user)) else {
         return Refusal::NoSuchUser { user: Quoted::new(&command.user) }.into();
     };
     let name = command.request.first().map_or(b"".as_slice(), |name| name);

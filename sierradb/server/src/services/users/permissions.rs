@@ -14,7 +14,10 @@ use super::user::{Access, User, literal_prefix};
 const STREAM_CHANNEL: &[u8] = b"es:stream:";
 
 pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Refusal> {
-    if user.is_unlimited() {
+    // A user may ask about its own permissions, which it could also learn by trying.
+    if user.is_unlimited()
+        || matches!(command, AnyCommand::AclDryRun(it) if it.user == user.name.as_bytes())
+    {
         return Ok(());
     }
     let entry = Entry::of_any(command);

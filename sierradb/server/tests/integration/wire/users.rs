@@ -292,6 +292,20 @@ fn eget_slowlog_and_acl_log_reveal_only_streams_that_the_user_may_read() {
 }
 
 #[test]
+fn a_user_may_ask_about_its_own_permissions_and_about_no_others() {
+    let (server, mut owner) = connected();
+    owner.ok("ACL SETUSER ann on nopass %R~order-* +@read");
+    let mut ann = server.login("ann any");
+    ann.ok("ACL DRYRUN ann ESVER order-1");
+    let denial = text(&ann.call("ACL DRYRUN ann EAPPEND order-1 A"));
+    assert_eq!(denial, "User ann has no permissions to run the 'eappend' command");
+    assert_eq!(owner.call("ACL LOG"), Value::Array(vec![]));
+    for other in ["default", "Ann", "nobody"] {
+        assert!(ann.refused(&format!("ACL DRYRUN {other} PING")).starts_with("NOPERM"), "{other}");
+    }
+}
+
+#[test]
 fn acl_dryrun_genpass_and_log_return_redis_compatible_replies() {
     let (server, mut owner) = connected();
     owner.call("ACL SETUSER ann on nopass ~order-* +@write +@transaction");
