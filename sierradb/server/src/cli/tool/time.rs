@@ -14,12 +14,17 @@ const LIKELY_YEARS: std::ops::RangeInclusive<u16> = 1970..=2099;
 const FORMAT_HINT: &str =
     "expected a time such as 2024-10-18T10:30:00Z, or milliseconds since 1970";
 
-/// Parses a time into milliseconds since 1970. A time without a zone is UTC, and a date without a time is the start of
-/// that day.
+/// Parses a time into milliseconds since 1970. A date without a time is the start of that day. The zone may be left out
+/// only where local time is UTC.
 ///
 /// # Errors
 /// Fails if the text is invalid or ambiguous. The message shows the expected form.
 pub fn parse_time(text: &str) -> Result<u64, String> {
+    parse_time_in(text, is_local_zone_utc)
+}
+
+/// `is_utc` says whether a time without a zone means UTC, given the Unix time that it would then be.
+fn parse_time_in(text: &str, is_utc: fn(i64) -> bool) -> Result<u64, String> {
     let text = text.trim().to_ascii_uppercase();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         if let Some(date) = expand_compact_date(&text) {
@@ -29,10 +34,30 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
         }
         return reject_seconds(text.parse().map_err(|_| FORMAT_HINT)?);
     }
-    let millis = parse_iso(&text)?.unix_timestamp_nanos().div_euclid(1_000_000);
+    let (time, has_zone) = parse_iso(&text)?;
+    if !has_zone && !is_utc(time.unix_timestamp()) {
+        return Err(format!(
+            "{text} has no time zone, and local time is not UTC: add Z for UTC or an offset such as +02:00, or set TZ=UTC"
+        ));
+    }
+    let millis = time.unix_timestamp_nanos().div_euclid(1_000_000);
     u64::try_from(millis)
         .map_err(|_| "times before 1970 are not supported".to_owned())
         .and_then(check_range)
+}
+
+/// Returns whether local time is UTC at the Unix time `second`, and half a year later, when summer time differs.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the zone is that of the user who has written the time"
+)]
+fn is_local_zone_utc(second: i64) -> bool {
+    // A machine without any zone uses UTC. A `TZ` that cannot be resolved probably means another zone.
+    let Ok(zone) = jiff::tz::TimeZone::try_system() else {
+        return std::env::var_os("TZ").is_none_or(|it| it.is_empty());
+    };
+    let times = [second, second + 183 * 86_400].map(jiff::Timestamp::from_second);
+    times.into_iter().flatten().all(|time| zone.to_offset(time) == jiff::tz::Offset::UTC)
 }
 
 /// Parses a length of time such as `30d`. The unit `m` is refused, because it could mean minutes or months.
@@ -72,11 +97,13 @@ pub(super) fn format_time(time_ms: u64) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", time.date())
 }
 
-/// Parses ISO 8601. The date, time and zone are parsed separately, because the date parser ignores an invalid time
-/// after the date.
-fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
+/// Parses ISO 8601, and returns whether it has a zone. The date, time and zone are parsed separately, because the date
+/// parser ignores an invalid time after the date.
+fn parse_iso(text: &str) -> Result<(OffsetDateTime, bool), String> {
     let format = &Iso8601::DEFAULT;
-    let (date, clock) = text.split_once(['T', ' ']).unwrap_or((text, ""));
+    let (date, clock) = text
+        .split_once(['T', ' '])
+        .unwrap_or_else(|| text.split_at(text.trim_end_matches('Z').len()));
     let day = Date::parse(date, format).map_err(|_| {
         let parts: Vec<_> = date.split('-').map(str::len).collect();
         let has_digits_only = date.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
@@ -116,10 +143,11 @@ fn parse_iso(text: &str) -> Result<OffsetDateTime, String> {
             })
             .map_err(|_| wrong_clock())?,
     };
+    let has_zone = !zone.trim().is_empty();
     let zone = OffsetDateTime::parse(&format!("1970-01-01T00:00{offset}"), format)
         .or_else(|_| OffsetDateTime::parse(&format!("19700101T0000{offset}"), format))
         .map_err(|_| format!("'{offset}' is not a valid UTC offset: write it as +02:00"))?;
-    Ok(time.assume_offset(zone.offset()))
+    Ok((time.assume_offset(zone.offset()), has_zone))
 }
 
 /// If `digits` could be a date without separators, from `YYYY` to `YYYYMMDDhhmmss`, returns that date in ISO 8601 with
@@ -158,6 +186,10 @@ pub(super) fn check_range(millis: u64) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_time(text: &str) -> Result<u64, String> {
+        parse_time_in(text, |_| true)
+    }
 
     #[test]
     fn an_age_needs_an_unambiguous_unit() {

@@ -59,3 +59,24 @@ fn a_health_check_passes_only_if_it_has_reached_the_server() {
     run(dir, "ping db:7").exits(2).reports("sierradb ping --server db:7");
     run(dir, "ping -h").exits(0).prints("Usage");
 }
+
+#[test]
+fn a_time_without_a_zone_is_refused_unless_the_local_zone_is_utc() {
+    let dir = &TestDir::new();
+    let restore = |zone, time| {
+        Outcome::of(command(dir, &["restore", "backup", "data", "--at", time]).env("TZ", zone))
+    };
+    for zone in ["CET-1", "GMT0BST,M3.5.0/1,M10.5.0", "Nowhere/Unknown"] {
+        for time in ["2027-01-08T10:30:00", "2027-01-08"] {
+            restore(zone, time).exits(2).reports("has no time zone");
+        }
+    }
+    for (zone, time) in [
+        ("UTC", "2027-01-08 10:30"),
+        ("UTC0", "2027-01-08T10:30"),
+        ("CET-1", "2027-01-08T11:30+01:00"),
+    ] {
+        restore(zone, time).reports("up to 2027-01-08T10:30:00.000Z");
+    }
+    restore("CET-1", "2027-01-08Z").reports("up to 2027-01-08T00:00:00.000Z");
+}

@@ -109,7 +109,7 @@ pub struct SeekArgs {
     /// New position: a sequence for all partitions such as 0, `latest`, or `current` to keep the positions
     #[arg(long, value_name = "START", group = "start", value_parser = parse_start)]
     pub from: Option<OrNone<FollowFrom<PartitionSelector>>>,
-    /// Start at the first events of this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or milliseconds since 1970
+    /// Start at the first events of this time: ISO 8601 with a zone (2024-10-18T10:30:00Z) or milliseconds since 1970
     #[arg(long, value_name = "TIME", group = "start", value_parser = parse_time)]
     pub from_time: Option<u64>,
     /// Start after the event with this position in the order of all events
