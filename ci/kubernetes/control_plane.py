@@ -19,7 +19,8 @@ NAMESPACE = "test"
 # The path of the namespace's pods, secrets, services and volume claims.
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 CONTROLLERS = (
-    "statefulset,serviceaccount,deployment,replicaset,disruption,pvc-protection,garbagecollector"
+    "statefulset,serviceaccount,deployment,replicaset,job,disruption,pvc-protection,"
+    "garbagecollector"
 )
 
 

@@ -38,6 +38,7 @@ class Pod:
         self._process: subprocess.Popen[bytes] | None = None
         self._is_killed = False
         self._is_ready = False
+        self._has_succeeded = False
         self._status_lock = threading.Lock()
 
     @property
@@ -73,6 +74,8 @@ class Pod:
             self._network.detach(address)
             if not self.is_stopping:
                 time.sleep(RESTART_SECONDS)
+            while self._has_succeeded and not self.is_stopping:
+                time.sleep(TICK_SECONDS)
         options = {"gracePeriodSeconds": 0, "preconditions": {"uid": self.spec["metadata"]["uid"]}}
         status, text = self._api.request("DELETE", f"{CORE}/pods/{self.name}", options)
         require(status in (200, 404, 409), f"failed to delete {self.name}: {text}")
@@ -83,7 +86,10 @@ class Pod:
                 return
         [container] = self.spec["spec"]["containers"]
         self._containers = containers
-        if self._run_container(containers, container) == 0 and not self.is_stopping:
+        if self._run_container(containers, container) != 0 or self.is_stopping:
+            return
+        self._has_succeeded = self.spec["spec"]["restartPolicy"] == "OnFailure"
+        if not self._has_succeeded:
             self.surprises.append(f"{self.name} has exited by itself with 0")
 
     def _run_container(self, containers: Containers, container: Object) -> int:
@@ -100,8 +106,8 @@ class Pod:
         process.kill()
         code = process.wait()
         self._note(f"{container['name']} has exited with {code}")
-        # The console has no handler for SIGTERM.
-        if code != 0 and not self._is_killed and not (self.is_stopping and code == -15):
+        # The console has no handler for SIGTERM, and the scripts report it as a shell does.
+        if code != 0 and not self._is_killed and not (self.is_stopping and code in (-15, 143)):
             self.surprises.append(f"{container['name']} of {self.name} has exited with {code}")
         return code
 
@@ -124,6 +130,9 @@ class Pod:
             time.sleep(probe["periodSeconds"])
 
     def _check_liveness(self, container: Object, process: subprocess.Popen[bytes]) -> None:
+        startup = container.get("startupProbe")
+        while startup and process.poll() is None and self._probe(container, startup):
+            time.sleep(startup["periodSeconds"])
         probe, failures = container.get("livenessProbe"), 0
         while probe and process.poll() is None:
             problem = self._probe(container, probe)
@@ -154,7 +163,8 @@ class Pod:
             self._is_ready = is_ready and self._containers is not None
             now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
             ready = {"type": "Ready", "status": str(self._is_ready), "lastTransitionTime": now}
-            status: Object = {"phase": "Running", "conditions": [ready]}
+            phase = "Succeeded" if self._has_succeeded else "Running"
+            status: Object = {"phase": phase, "conditions": [ready]}
             if address:
                 status |= {"podIP": address, "podIPs": [{"ip": address}]}
             patch = {"metadata": {"uid": self.spec["metadata"]["uid"]}, "status": status}

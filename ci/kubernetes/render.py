@@ -55,6 +55,7 @@ INVALID = {
     "settings.partition.key_rule=curly": "settings.partition.key_rule",
     "settings.log=": "settings.log",
     "settings.node.count=5": "settings.node.count",
+    "settings.storage.allow_create=true": "settings.storage.allow_create",
     "settings.auth.password=secret": "settings.auth.password",
 }
 
@@ -77,10 +78,15 @@ class Chart(unittest.TestCase):
             run("helm", "lint", "--strict", CHART, "--values=-", stdin=json.dumps(values))
 
     def test_options_add_their_objects(self) -> None:
-        always = ["PodDisruptionBudget", "Service", "Service", "StatefulSet"]
+        always = ["Job", "PodDisruptionBudget", "Service", "Service", "Service", "StatefulSet"]
         self.assertEqual(kinds(render({})), sorted([*always, "Secret"]))
         optional = ["Deployment", "Deployment", "PodMonitor", "PrometheusRule", "Service"]
         self.assertEqual(kinds(render(ALL_OPTIONS)), sorted(always + optional))
+
+    def test_only_the_first_start_may_create_a_database(self) -> None:
+        upgrade = template("--is-upgrade").stdout
+        self.assertNotIn("Job", kinds(upgrade))
+        self.assertRegex(upgrade, r'SIERRA_STORAGE__ALLOW_CREATE\s+value: "false"')
 
     def test_invalid_values_fail_with_their_name(self) -> None:
         for values, name in INVALID.items():

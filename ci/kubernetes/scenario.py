@@ -15,6 +15,8 @@ from resp import Connection, Login
 from s3 import BUCKET, start_s3
 
 MAX_UPDATE_PAUSE_SECONDS = 2
+# Empty founders that may create a database have done so after this time.
+FOUNDING_SECONDS = 20
 CLIENT_HOST = f"{NAME}.{NAMESPACE}.svc"
 TIMEOUT = f"--timeout={PATIENCE_SECONDS}"
 
@@ -45,10 +47,12 @@ class Scenario:
         require("PodSecurity" in refused.stderr, "the namespace does not enforce Pod Security")
         self._expect_refusal("replicas", replicas="three")
         self._expect_refusal("settings.bucket.cuont", settings={"bucket": {"cuont": 8}})
-        self.writer.resume()
         self._install()
         # A pod that replaces another should have something to copy.
-        self._release.tool("bench", "--seconds=3", "--clients=4", "--pipeline=16")
+        # The benchmark refuses a database that has the writer's streams.
+        load = ("--seconds=3", "--clients=4", "--pipeline=16")
+        self._release.tool("bench", "--server=127.0.0.1:9090", *load)
+        self.writer.resume()
 
     def update(self) -> None:
         self._expect_refusal("founders cannot change", founders=5, replicas=5)
@@ -140,6 +144,30 @@ class Scenario:
         self._check()
         # Now its volume has data, which the backup must not replace.
         self._replace_pod(f"{NAME}-0")
+
+    def wipe(self) -> None:
+        """Loses all volumes. Neither restarts nor an upgrade may begin another database."""
+        self.writer.suspend()
+        self._release.apply(backup={})
+        wait_until("the end of the backup", lambda: not self._kubelet.pods("backup"))
+        old = set(self._kubelet.pods("server"))
+        names = self._release.pod_names
+        run("kubectl", "delete", "pvc", *(f"data-{it}" for it in names), "--wait=false")
+        run("kubectl", "delete", "pod", *names)
+        self._release.apply()
+        wait_until("new pods", lambda: len(set(self._kubelet.pods("server")) - old) == len(names))
+        time.sleep(FOUNDING_SECONDS)
+        for pod in self._kubelet.pods("server"):
+            last = pod.log.read_text().rpartition("kubelet: starting")[2]
+            require("NO_DATABASE" in last and not pod.is_ready, f"{pod.name} has logged: {last}")
+        run("kubectl", "delete", "secret", NAME)
+        self._expect_refusal(f"the Secret {NAME} is missing")
+        self._delete_cluster()
+        self._release.values.clear()
+        self.writer.forget()
+        self.writer.login = self._watcher.login = None
+        self.writer.resume()
+        self._install()
 
     def options(self) -> None:
         """Installs a new cluster with TLS, zones, the console and the operator's own secret."""
@@ -294,6 +322,7 @@ STEPS = {
     "reinstall": Scenario.reinstall,
     "forget": Scenario.forget,
     "restore": Scenario.restore,
+    "wipe": Scenario.wipe,
     "options": Scenario.options,
 }
 

@@ -82,3 +82,55 @@ securityContext:
     secretName: {{ quote .Values.tls.secret }}
     items: [{ key: ca.crt, path: ca.crt }]
 {{- end }}
+
+{{/* The pod of the Job in first-start.yaml. */}}
+{{- define "sierradb.firstStartPod" -}}
+metadata:
+  labels:
+    {{- include "sierradb.selector" (list . "first-start") | nindent 4 }}
+spec:
+  {{- include "sierradb.pod" . | nindent 2 }}
+  restartPolicy: OnFailure
+  containers:
+    - name: wait
+      {{- include "sierradb.container" . | nindent 6 }}
+      command: [sh, -c, 'trap "exit 143" TERM; until sierradb ping --alive "$@"; do sleep 1; done', wait]
+      args:
+        - --server={{ include "sierradb.clientHost" . }}:9090
+        {{- if .Values.tls.secret }}
+        - --cacert=/etc/sierradb/tls/ca.crt
+        {{- end }}
+      resources:
+        requests: { cpu: 10m, memory: 32Mi }
+  {{- if .Values.tls.secret }}
+      volumeMounts:
+        - { name: tls, mountPath: /etc/sierradb/tls, readOnly: true }
+  volumes:
+    {{- include "sierradb.caVolume" . | nindent 4 }}
+  {{- end }}
+{{- end }}
+
+{{/* What follows the release's name in that of the Job. Kubernetes cannot change a Job's pod, so another pod gets another name. */}}
+{{- define "sierradb.firstStartSuffix" -}}
+-new-{{ include "sierradb.firstStartPod" . | sha256sum | trunc 6 }}
+{{- end }}
+
+{{/* The command of a container that runs a script after files/wait.sh. Takes (list $ name). */}}
+{{- define "sierradb.script" -}}
+- sh
+- -c
+- |
+  {{- (first .).Files.Get "files/wait.sh" | trim | nindent 2 }}
+  {{- (first .).Files.Get (printf "files/%s.sh" (last .)) | trim | nindent 2 }}
+- {{ last . }}
+{{- end }}
+
+{{/* The variables of files/wait.sh. */}}
+{{- define "sierradb.scriptVariables" -}}
+- { name: DATA_DIR, value: /app/data/db }
+- { name: NODES, value: {{ printf "%s:9090" (include "sierradb.nodesHost" .) | quote }} }
+- { name: FIRST_START, value: {{ printf "%s%s.%s.svc" .Release.Name (include "sierradb.firstStartSuffix" .) .Release.Namespace | quote }} }
+{{- if .Values.tls.secret }}
+- { name: CA_FILE, value: /etc/sierradb/tls/ca.crt }
+{{- end }}
+{{- end }}

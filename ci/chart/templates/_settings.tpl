@@ -21,6 +21,7 @@ Nothing here may depend on `replicas`, or scaling would restart every pod.
   "cluster.name" (printf "%s/%s" .Release.Namespace .Release.Name)
   "cluster.seeds" (printf "/dns4/%s/tcp/9191" (include "sierradb.nodesHost" .))
   "cluster.auto_replace" "true"
+  "storage.allow_create" "false"
 }}
 {{- if .Values.tls.secret }}
   {{- $_ := set $settings "tls.certificate_file" "/etc/sierradb/tls/tls.crt" }}

@@ -4,6 +4,7 @@ metadata:
   {{- include "sierradb.metadata" (list . "server" "") | nindent 2 }}
   annotations:
     sierradb/fixed-values: {{ include "sierradb.fixedValues" . | quote }}
+    sierradb/first-start: {{ print .Release.Name (include "sierradb.firstStartSuffix" .) | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ print .Release.Name "-nodes" | quote }}
@@ -47,24 +48,16 @@ spec:
         - name: restore
           {{- include "sierradb.container" . | nindent 10 }}
           command:
-            - sh
-            - -c
-            - |
-              {{- .Files.Get "files/restore.sh" | trim | nindent 14 }}
-            - restore
+            {{- include "sierradb.script" (list . "restore") | nindent 12 }}
           args:
             - {{ include "sierradb.literal" .Values.restore.from }}
             {{- with .Values.restore.at }}
             - {{ include "sierradb.literal" (print "--at=" .) }}
             {{- end }}
           env:
-            - { name: DATA_DIR, value: /app/data/db }
-            - { name: NODES, value: {{ printf "%s:9090" (include "sierradb.nodesHost" .) | quote }} }
+            {{- include "sierradb.scriptVariables" . | nindent 12 }}
             - name: POD_INDEX
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
-            {{- if .Values.tls.secret }}
-            - { name: CA_FILE, value: /etc/sierradb/tls/ca.crt }
-            {{- end }}
           envFrom:
             # Pods must still start if the keys are deleted after the restore.
             - secretRef: { name: {{ quote .Values.restore.secret }}, optional: true }
@@ -78,8 +71,11 @@ spec:
       containers:
         - name: sierradb
           {{- include "sierradb.container" . | nindent 10 }}
-          command: [sierradb, serve]
+          command:
+            {{- include "sierradb.script" (list . "start") | nindent 12 }}
           env:
+            {{- include "sierradb.scriptVariables" . | nindent 12 }}
+            - { name: IS_RESTORED, value: {{ not (empty .Values.restore.from) | quote }} }
             {{- include "sierradb.settings" . | trim | nindent 12 }}
           ports:
             - { name: client, containerPort: 9090 }
@@ -91,7 +87,13 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
-          # /livez also passes during recovery and while a pod waits for the others, so no startup probe is needed.
+          # A pod with an empty volume may wait for the others for any time before it starts the server.
+          startupProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 31536000
+          # /livez also passes during recovery and while the server waits for the others.
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10
