@@ -68,7 +68,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         }
     }
 
-    /// Returns a page of up to `count` events from all partitions, 100 by default, in a global order that is the same
+    /// Returns a page of up to `count` events from all partitions, or a full reply, in a global order that is the same
     /// in every replay (`EALL … ORDERED`). Cursors work as in [`eall`](SierraAsyncClientExt::eall).
     ///
     /// If a node acknowledged or returned event A before it began to append event B, A is ordered before B. Across

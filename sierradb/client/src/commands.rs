@@ -62,7 +62,8 @@ pub trait SierraAsyncClientExt: Sync {
     /// Builds a scan of a stream (`ESCAN`). Call [`EScanRequest::execute`] to send it.
     ///
     /// `start` is a version, or `"-"` for the first event. `end` is inclusive, and `None` means the last event. The
-    /// reply has at most `count` events, 100 by default.
+    /// reply has at most `count` events. With `None`, it has the whole range, unless that exceeds the server's
+    /// `network.reply_max_bytes`. `has_more` is then true.
     fn escan(
         &self,
         stream_id: &str,
@@ -76,7 +77,8 @@ pub trait SierraAsyncClientExt: Sync {
     /// Builds a scan of a partition (`EPSCAN`). Call [`EPScanRequest::execute`] to send it.
     ///
     /// `start` is a sequence, or `"-"` for the first event. `end` is inclusive, and `None` means the last event. The
-    /// reply has at most `count` events, 100 by default.
+    /// reply has at most `count` events. With `None`, it has the whole range, unless that exceeds the server's
+    /// `network.reply_max_bytes`. `has_more` is then true.
     fn epscan(
         &self,
         partition: impl Into<PartitionSelector>,
@@ -123,7 +125,7 @@ pub trait SierraAsyncClientExt: Sync {
         EReadRequest::for_partitions(self, partitions)
     }
 
-    /// Returns a page of up to `count` events from all partitions, 100 by default (`EALL`).
+    /// Returns a page of up to `count` events from all partitions, or as many as fit into a reply (`EALL`).
     ///
     /// Start with [`Cursor::default`], and pass the cursor of each page to the next call. The last cursor stays valid,
     /// and later returns the events that were appended since.
@@ -135,7 +137,7 @@ pub trait SierraAsyncClientExt: Sync {
         async move { Ok(EventPage::read(&self.run(Command::EAll(EAll { cursor, count })).await?)?) }
     }
 
-    /// Returns a page of up to `count` streams whose ids start with `prefix`, 100 by default (`ESTREAMS`).
+    /// Returns a page of up to `count` streams whose ids start with `prefix`, or a full reply (`ESTREAMS`).
     ///
     /// Start with [`Cursor::default`], and pass the cursor of each page to the next call. Continue while `has_more` is
     /// true, even if a page is empty.

@@ -209,7 +209,7 @@ macro_rules! query_options {
                 self
             }
 
-            /// Sets the maximum number of events in a reply. The default is 100.
+            /// Sets the maximum number of events in a reply. By default, only its size is limited.
             #[must_use]
             pub fn count(mut self, count: u64) -> Self {
                 self.options.count = Some(count);

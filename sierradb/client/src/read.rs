@@ -69,7 +69,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         self
     }
 
-    /// Sets the maximum number of events in the reply. The default is 100.
+    /// Sets the maximum number of events in the reply. By default, only its size is limited.
     #[must_use]
     pub fn count(mut self, count: Option<u64>) -> Self {
         self.count = count;

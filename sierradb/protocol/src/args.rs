@@ -61,6 +61,11 @@ impl<'a> Args<'a> {
         self.words.peek()
     }
 
+    /// Returns the argument after the next one without consuming either.
+    pub(crate) fn peek_second(&self) -> Option<Word<'a>> {
+        self.words.clone().nth(1)
+    }
+
     /// Consumes the next argument, if there is one.
     pub fn next_word(&mut self) -> Option<Word<'a>> {
         self.words.next()

@@ -21,8 +21,8 @@ pub const TIMESTAMP_MAX_MS: u64 = 9_223_372_036_854;
 /// The maximum stream version or partition sequence, which is the largest integer that a RESP reply can contain.
 pub const POSITION_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// The default `COUNT` of a scan.
-pub const SCAN_COUNT_DEFAULT: u64 = 100;
+/// The default `COUNT` of `EGROUP READ`.
+pub const GROUP_BATCH_DEFAULT: u64 = 100;
 
 /// The maximum length of a keyword or command name. A longer argument is treated as a non-keyword without any
 /// comparison.

@@ -83,7 +83,7 @@ pub enum ParseError {
         "PARTITION_KEY is not an option of EMAPPEND events: the first argument is the partition key of all events"
     )]
     PartitionKeyOfEvent,
-    #[error("PARTITION_KEY must follow its stream id")]
+    #[error("KEY or PARTITION_KEY must follow its stream id")]
     PartitionKeyAfterOptions,
     #[error("missing value for {option}")]
     MissingValue { option: &'static str },
@@ -196,8 +196,6 @@ pub enum ParseError {
         "EGROUP SEEK needs FROM: give 0, LATEST, MAP, TIME, AFTER, or CURRENT to keep the positions"
     )]
     MissingSeekStart,
-    #[error("ALL cannot be combined with a filter: ALL removes the filter of the group")]
-    AllWithFilter,
     #[error("EGROUP UPDATE needs a setting: give LEASE, TRIES, DELAY, REVISIT or PAUSED")]
     EmptyGroupUpdate,
     #[error("invalid PAUSED {word}: expected yes or no")]
@@ -338,7 +336,6 @@ impl ParseError {
             | Self::InvalidConsumerName { .. }
             | Self::MissingGroupStart
             | Self::MissingSeekStart
-            | Self::AllWithFilter
             | Self::EmptyGroupUpdate
             | Self::InvalidPaused { .. }
             | Self::OutOfRange { .. }

@@ -62,6 +62,8 @@ pub enum Refusal {
     Discarded,
     #[error("Transaction discarded because of: {cause}")]
     DiscardedFor { cause: String },
+    #[error("MULTI was refused, so this command did not run: send DISCARD to end the transaction")]
+    AfterRefusedMulti,
     #[error("User {user} has no permissions to run the '{command}' command")]
     CommandDenied { user: String, command: String },
     #[error("User {user} has no permissions to {access} the stream {stream_id}")]
@@ -114,11 +116,31 @@ pub enum Refusal {
     )]
     SecondStream { stream_id: Quoted },
     #[error(
-        "a CHECK searches only the events of the write's key, and this strict write names none: give the same KEY to all writes that the CHECK must see"
+        "a CHECK searches only the events of the write's key, and this write names none: give the same KEY to all writes that the CHECK must see"
     )]
     CheckWithoutKey,
-    #[error("the streams of this strict write could not be looked up in time; send it again")]
+    #[error("the streams of this write could not be looked up in time; send it again")]
     SlowLookup,
+    #[error(
+        "{word} is neither an option of {command} nor an existing stream ({hint}). If it is a stream id, create that stream with EAPPEND first"
+    )]
+    OptionAsStream { command: &'static str, word: Quoted, hint: String },
+    #[error(
+        "the event name after {stream_id} is JSON, and no erasure removes a name: give one stream id, one event name, and then PAYLOAD before the JSON"
+    )]
+    PayloadAsName { stream_id: Quoted },
+    #[error("invalid prefix {prefix}: a prefix has no wildcards, so leave out the last '*'")]
+    WildcardPrefix { prefix: Quoted },
+    #[error(
+        "{option} has no wildcards, and no event matches {value} literally: list the exact values"
+    )]
+    Wildcard { option: &'static str, value: Quoted },
+    #[error(
+        "stream ids have no wildcards, and there is no stream {stream_id}: use EPSUB or EALL with PREFIX, or PSUBSCRIBE"
+    )]
+    WildcardStream { stream_id: Quoted },
+    #[error("{option} {time_ms} looks like seconds: give milliseconds, as in {time_ms}000")]
+    TimeInSeconds { option: &'static str, time_ms: u64 },
     #[error(
         "a write id is unique only within its key: give EWRITTEN the KEY or PARTITION_KEY of the write, or KEY with its first stream if it had none"
     )]
@@ -400,7 +422,9 @@ impl Refusal {
             | Self::NoSuchUser { .. }
             | Self::NoSuchCommand { .. }
             | Self::Internal { .. } => ErrorCode::Err,
-            Self::Discarded | Self::DiscardedFor { .. } => ErrorCode::ExecAbort,
+            Self::Discarded | Self::DiscardedFor { .. } | Self::AfterRefusedMulti => {
+                ErrorCode::ExecAbort
+            }
             Self::CommandDenied { .. }
             | Self::StreamDenied { .. }
             | Self::StreamsDenied { .. }
@@ -423,6 +447,12 @@ impl Refusal {
             | Self::ForeignKey { .. }
             | Self::SecondStream { .. }
             | Self::CheckWithoutKey
+            | Self::OptionAsStream { .. }
+            | Self::PayloadAsName { .. }
+            | Self::WildcardPrefix { .. }
+            | Self::Wildcard { .. }
+            | Self::WildcardStream { .. }
+            | Self::TimeInSeconds { .. }
             | Self::WriteKeyMissing
             | Self::PositionAhead { .. }
             | Self::OldLeader { .. }

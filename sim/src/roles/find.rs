@@ -65,7 +65,7 @@ pub(super) type Step = SeededAction<Action>;
 pub enum Action {
     /// Sends pipelined writes on several connections at once. Runs concurrently with the other steps.
     Race,
-    /// Uses one stream id under two keys, once with `STRICT`.
+    /// Uses one stream id under two keys.
     Strict,
     /// Looks up a new and some earlier writes with `EWRITTEN`.
     Recall,

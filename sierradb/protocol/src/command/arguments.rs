@@ -23,9 +23,6 @@ pub(super) const EVENT_NAME: Argument = Argument::new("event_name", Kind::String
 
 pub(super) const EVENT_ID: Argument = Argument::option("EVENT_ID", "event_id", Kind::String);
 
-pub(super) const PARTITION_KEY: Argument =
-    Argument::option("PARTITION_KEY", "partition_key", Kind::String);
-
 pub(super) const EXPECTED_VERSION: Argument =
     Argument::option("EXPECTED_VERSION", "version", Kind::String);
 

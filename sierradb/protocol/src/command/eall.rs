@@ -12,7 +12,6 @@ use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::cursor::Cursor;
 use crate::filter::Filter;
-use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 use crate::position::Position;
 
@@ -156,9 +155,9 @@ impl EAllOrdered {
 }
 
 impl EAll {
-    /// Returns the requested count, or the default.
+    /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
-        self.count.unwrap_or(SCAN_COUNT_DEFAULT)
+        self.count.unwrap_or(u64::MAX)
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {

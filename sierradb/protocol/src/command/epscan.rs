@@ -7,7 +7,6 @@ use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::Command;
 use crate::command::words::Words;
-use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 use crate::range::Range;
@@ -51,9 +50,9 @@ pub struct EPScan {
 }
 
 impl EPScan {
-    /// Returns the requested count, or the default.
+    /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
-        self.count.unwrap_or(SCAN_COUNT_DEFAULT)
+        self.count.unwrap_or(u64::MAX)
     }
 
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {

@@ -2,8 +2,8 @@
 
 use crate::args::{Args, Upper};
 use crate::command::arguments::{
-    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, PARTITION_KEY, REV, ReadLimits, STREAM_ID,
-    WHOLE, check_reversed, parse_key_name, parse_key_uuid, set_flag_once,
+    BLOCK, BYTES, COUNT, FROM, KEY_NAME, KEY_UUID, REV, ReadLimits, STREAM_ID, STREAM_KEY, WHOLE,
+    check_reversed, parse_key_name, parse_key_uuid, set_flag_once,
 };
 use crate::command::epsub::EPSub;
 use crate::command::eread_filtered::{EReadFiltered, FilteredSources, parse_key_start};
@@ -15,7 +15,6 @@ use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::key::Key;
-use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 
@@ -39,7 +38,7 @@ pub(super) const SPEC: Spec = Spec {
         Argument::new(
             "sources",
             Kind::OneOf(&[
-                Argument::new("source", Kind::Block(&[STREAM_ID, PARTITION_KEY]))
+                Argument::new("source", Kind::Block(&[STREAM_ID, STREAM_KEY]))
                     .with_token("STREAMS")
                     .multiple(),
                 Argument::new("partitions", Kind::String).with_token("PARTITIONS"),
@@ -76,9 +75,9 @@ pub struct ERead {
 }
 
 impl ERead {
-    /// Returns the requested count, or the default.
+    /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
-        self.count.unwrap_or(SCAN_COUNT_DEFAULT)
+        self.count.unwrap_or(u64::MAX)
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {

@@ -8,7 +8,6 @@ use crate::command::follow_from::FollowFrom;
 use crate::command::words::Words;
 use crate::filter::Filter;
 use crate::key::Key;
-use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 
 /// An `EREAD` request that has a filter or reads by partition key. Its reply includes a `has_more` field.
@@ -62,9 +61,9 @@ impl EReadFiltered {
         }
     }
 
-    /// Returns the requested `COUNT`, or the default if none was given.
+    /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
-        self.count.unwrap_or(SCAN_COUNT_DEFAULT)
+        self.count.unwrap_or(u64::MAX)
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {

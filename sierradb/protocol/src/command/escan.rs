@@ -10,7 +10,6 @@ use crate::command::suggest::unknown_option;
 use crate::command::table::{AnyCommand, Command};
 use crate::command::words::Words;
 use crate::field::{EventField, FIELD_COUNT, FieldList};
-use crate::limits::SCAN_COUNT_DEFAULT;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 use crate::range::Range;
@@ -86,9 +85,9 @@ pub struct EScanFields {
 }
 
 impl EScan {
-    /// Returns the requested count, or the default.
+    /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
-        self.count.unwrap_or(SCAN_COUNT_DEFAULT)
+        self.count.unwrap_or(u64::MAX)
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {

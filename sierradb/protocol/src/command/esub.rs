@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::{FROM, PARTITION_KEY, PUSH, STREAM_ID, WINDOW};
+use crate::args::{Args, Upper};
+use crate::command::arguments::{FROM, PUSH, STREAM_ID, STREAM_KEY, WINDOW, take_key};
 use crate::command::eread::READ_OPTIONS;
 use crate::command::follow_from::{EntryErrorFn, FollowFrom};
 use crate::command::follow_options::{FollowOptions, PushKind, encode_push};
@@ -32,7 +32,7 @@ pub(super) const SPEC: Spec = Spec {
         "ESUB user-1 user-2 FROM MAP user-1=10 user-2=20 WINDOW 50",
     ],
     arguments: &[
-        Argument::new("source", Kind::Block(&[STREAM_ID, PARTITION_KEY])).multiple(),
+        Argument::new("source", Kind::Block(&[STREAM_ID, STREAM_KEY])).multiple(),
         FROM,
         WINDOW,
         PUSH,
@@ -85,11 +85,10 @@ impl ESub {
         while let Some(word) = args.next_word() {
             let upper = Upper::of(&word);
             match (upper.as_bytes(), sources.as_mut_slice()) {
-                (b"PARTITION_KEY", [only]) => {
-                    let key = args.uuid("PARTITION_KEY", "partition key")?;
-                    set_once(&mut only.partition_key, "PARTITION_KEY", key)?;
+                (b"KEY" | b"PARTITION_KEY", [only]) => {
+                    take_key(&mut only.partition_key, &word, args)?
                 }
-                (b"PARTITION_KEY", _) => return Err(ParseError::PartitionKeyAfterOptions),
+                (b"KEY" | b"PARTITION_KEY", _) => return Err(ParseError::PartitionKeyAfterOptions),
                 (b"FROM", sources) => {
                     let known: BTreeSet<_> =
                         sources.iter().map(|source| &source.stream_id).collect();
@@ -97,7 +96,7 @@ impl ESub {
                 }
                 (option, _) => {
                     if !options.parse_option(option, args)? {
-                        let expected = &["PARTITION_KEY", "FROM", "WINDOW", "PUSH"];
+                        let expected = &["KEY", "PARTITION_KEY", "FROM", "WINDOW", "PUSH"];
                         return Err(unknown_option(args.command(), expected, &word));
                     }
                 }
@@ -109,7 +108,10 @@ impl ESub {
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
-        for source in &self.sources {
+        // A stream named `KEY` would be an option directly after a stream without a key, so it comes first.
+        let is_key = |it: &&StreamSource| it.stream_id.as_bytes().eq_ignore_ascii_case(b"KEY");
+        let sources = || self.sources.iter();
+        for source in sources().filter(is_key).chain(sources().filter(|it| !is_key(it))) {
             words.bytes(source.stream_id.to_bytes());
             words.option("PARTITION_KEY", source.partition_key);
         }
@@ -141,9 +143,9 @@ fn parse_source_list(
     args: &mut Args<'_>,
     ends: impl Fn(&[u8]) -> bool,
 ) -> Result<Vec<StreamSource>, ParseError> {
-    let mut sources = vec![parse_source(args)?];
+    let mut sources = vec![parse_source(args, &ends)?];
     while args.peek().is_some_and(|word| !ends(Upper::of(&word).as_bytes())) {
-        sources.push(parse_source(args)?);
+        sources.push(parse_source(args, &ends)?);
     }
     Ok(sources)
 }
@@ -155,14 +157,23 @@ fn dedup_sources(sources: &mut Vec<StreamSource>) {
     }
 }
 
-/// Parses a stream id and the optional `PARTITION_KEY` directly after it.
-fn parse_source(args: &mut Args<'_>) -> Result<StreamSource, ParseError> {
+/// Parses a stream id and the optional key directly after it. `KEY` is another stream id if it follows a key, or if it is
+/// the last word of the list.
+fn parse_source(
+    args: &mut Args<'_>,
+    ends: impl Fn(&[u8]) -> bool,
+) -> Result<StreamSource, ParseError> {
     let stream_id = args.stream_id()?;
     let mut partition_key = None;
-    while args.peek().is_some_and(|word| Upper::of(&word).as_bytes() == b"PARTITION_KEY") {
+    while let Some(word) = args.peek() {
+        let has_name = || args.peek_second().is_some_and(|it| !ends(Upper::of(&it).as_bytes()));
+        match Upper::of(&word).as_bytes() {
+            b"PARTITION_KEY" => {}
+            b"KEY" if partition_key.is_none() && has_name() => {}
+            _ => break,
+        }
         args.word()?;
-        let key = args.uuid("PARTITION_KEY", "partition key")?;
-        set_once(&mut partition_key, "PARTITION_KEY", key)?;
+        take_key(&mut partition_key, &word, args)?;
     }
     Ok(StreamSource { stream_id, partition_key })
 }

@@ -49,6 +49,11 @@ impl AppendEvent {
         }
     }
 
+    /// Returns whether the event brings its own id and timestamp, as the copy of an event from another database does.
+    pub fn is_copy(&self) -> bool {
+        self.event_id.is_some() && self.timestamp_ms.is_some()
+    }
+
     /// Returns the number of bytes that the event counts towards the transaction size limit.
     pub fn size_bytes(&self) -> usize {
         let names = self.stream_id.as_bytes().len() + self.event_name.as_bytes().len();

@@ -82,9 +82,6 @@ pub struct EWrite {
     /// The events to append, in order. There must be at least one. Explicit event ids are allowed only if `write_id` is
     /// `None`.
     pub events: Vec<WriteEvent>,
-    /// Whether the server refuses the write if it searches events without a chosen key, or if one of its streams exists
-    /// under its default key while the write has another key.
-    pub is_strict: bool,
     /// Whether the reply ends with the position of the last event.
     pub with_position: bool,
     /// A position that the positions of the events must follow.
@@ -109,15 +106,7 @@ impl EWrite {
         conditions: Vec<Condition>,
         events: Vec<WriteEvent>,
     ) -> Self {
-        Self {
-            write_id,
-            key,
-            conditions,
-            events,
-            is_strict: false,
-            with_position: false,
-            after: None,
-        }
+        Self { write_id, key, conditions, events, with_position: false, after: None }
     }
 
     /// Returns whether the write is safe to retry, which is the case if it has a write id or every event has an event
@@ -128,6 +117,7 @@ impl EWrite {
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
         let mut write = Self::new(parse_write_id(args)?, None, Vec::new(), Vec::with_capacity(1));
+        let mut has_strict = false;
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"EVENT" => write.add_event(WriteEvent::parse(args)?)?,
@@ -137,9 +127,10 @@ impl EWrite {
                 b"KEY" | b"PARTITION_KEY" if write.key.is_some() => {
                     return Err(ParseError::SecondKey);
                 }
+                // Every write is strict, so this word has no effect.
                 b"STRICT" => {
                     write.check_option_order("STRICT")?;
-                    set_flag_once(&mut write.is_strict, "STRICT")?;
+                    set_flag_once(&mut has_strict, "STRICT")?;
                 }
                 b"WITHPOSITION" => {
                     write.check_option_order("WITHPOSITION")?;
@@ -207,7 +198,6 @@ impl EWrite {
 
     pub(crate) fn encode(&self, words: &mut Words) {
         words.bytes(self.write_id.clone().unwrap_or(Bytes::from_static(b"*")));
-        words.flag("STRICT", self.is_strict);
         words.flag("WITHPOSITION", self.with_position);
         words.option("AFTER", self.after);
         self.key.iter().for_each(|key| encode_key(key, words));

@@ -173,7 +173,11 @@ impl<'a> Profile<'a> {
             | EGroup::Park { .. }
             | EGroup::Fail { .. } => EXCLUSIVE,
             EGroup::Seek(it) => Self {
-                needs: it.filter.as_ref().map_or(Needs::Nothing, Needs::Filter),
+                needs: if it.replaces_alternatives() {
+                    Needs::Filter(&it.filter)
+                } else {
+                    Needs::Nothing
+                },
                 is_audited: !it.is_dry_run,
                 ..EXCLUSIVE
             },

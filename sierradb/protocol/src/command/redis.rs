@@ -86,7 +86,11 @@ pub(super) const QUIT: Spec = Spec {
     flags: &[Flag::NoAuth, Flag::Fast, Flag::InSubscriberMode],
     group: "connection",
     summary: "Closes the connection.",
-    parse: |_| Ok(Command::Quit),
+    // As in Redis, any arguments are allowed.
+    parse: |args| {
+        take_remaining(args);
+        Ok(Command::Quit)
+    },
     ..BASE
 };
 

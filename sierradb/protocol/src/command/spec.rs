@@ -140,10 +140,12 @@ impl Spec {
     }
 
     pub(crate) fn parse_args(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        match self.parse_any {
+        let command = match self.parse_any {
             Some(parse) => parse(args),
             None => (self.parse)(args).map(AnyCommand::Base),
-        }
+        };
+        // No command ignores further arguments.
+        if args.is_empty() || command.is_err() { command } else { Err(args.wrong_arity()) }
     }
 
     /// Returns true if the arity allows `words` arguments, counting the command and subcommand names.

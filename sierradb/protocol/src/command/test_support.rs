@@ -56,7 +56,7 @@ pub(crate) fn any_bytes() -> impl Strategy<Value = Bytes> {
 /// Generates short stream ids that are not keywords, so that they are valid in any position.
 pub(crate) fn any_stream_id() -> impl Strategy<Value = StreamId> {
     "[a-z é=:.{}-]{1,9}".prop_filter_map("keyword", |text| {
-        let keywords = ["from", "window", "push", "timestamp", "payload", "metadata"];
+        let keywords = ["key", "from", "window", "push", "timestamp", "payload", "metadata"];
         if keywords.contains(&text.as_str()) { None } else { StreamId::new(text).ok() }
     })
 }

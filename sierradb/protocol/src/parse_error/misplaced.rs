@@ -6,19 +6,19 @@ const FILTER: &[&str] = &["NAME", "PREFIX", "TAG", "SINCE", "NOPAYLOAD"];
 /// valid.
 const HINTS: &[(&[&str], &[&str], &str)] = &[
     (
-        &["EAPPEND"],
+        &["EAPPEND", "EMAPPEND"],
         &["TAG"],
         "only EWRITE stores tags: EWRITE * EVENT <stream_id> <event_name> TAG <tag>",
     ),
     (
-        &["EAPPEND"],
+        &["EAPPEND", "EMAPPEND"],
         &["CHECK"],
         "only EWRITE has conditions: EWRITE * CHECK <condition> EVENT <stream_id> <event_name>",
     ),
     (
-        &["ESUB"],
+        &["EMAPPEND"],
         &["KEY"],
-        "a list of streams does not accept KEY: give PARTITION_KEY with the partition_key from the reply to EWRITE",
+        "only EWRITE takes a key by name: EWRITE * KEY <name> EVENT <stream_id> <event_name>",
     ),
     (
         &["EWRITE"],
@@ -31,7 +31,7 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
         "a condition begins with CHECK, and comes before the first EVENT",
     ),
     (
-        &["ESCAN", "EPSCAN", "ESUB"],
+        &["ESCAN", "EPSCAN", "ESUB", "EREAD STREAMS"],
         FILTER,
         "filters need EREAD KEY, EREAD PARTITIONS, EALL or EPSUB",
     ),
@@ -59,7 +59,11 @@ const HINTS: &[(&[&str], &[&str], &str)] = &[
         "to read positions, use EALL with ORDERED, or EGET",
     ),
     (&["ESCAN", "EPSCAN"], &["BLOCK"], "to wait for new events, use EREAD"),
-    (&["ESUB", "EPSUB"], &["REV"], "only ESCAN, EPSCAN, EREAD KEY and EALL read backwards"),
+    (
+        &["ESUB", "EPSUB", "EREAD STREAMS"],
+        &["REV"],
+        "only ESCAN, EPSCAN, EREAD KEY and EALL read backwards",
+    ),
     (
         &["EREAD", "EPSUB", "EGROUP CREATE", "EGROUP READ"],
         &["ORDERED"],

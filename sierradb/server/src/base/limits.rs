@@ -419,9 +419,6 @@ pub(crate) const LARGE_FILTERS_MAX_BYTES: usize = 64 << 20;
 /// A filter up to this size is exempt from the `LARGE_FILTERS_MAX_BYTES` budget, so it is never refused.
 pub(crate) const SMALL_FILTER_MAX_BYTES: usize = 8 << 10;
 
-/// The minimum interval between log warnings about the same kind of likely client mistake.
-pub(crate) const MISTAKE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
 /// How long a founding node of a new cluster tries to enable the initial feature flags. A flag that is still off
 /// afterwards is enabled when its feature is first used.
 pub(crate) const INITIAL_FEATURES_WAIT: Duration = Duration::from_secs(10);

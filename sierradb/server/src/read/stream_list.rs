@@ -157,7 +157,12 @@ pub(crate) async fn list_streams(
             *next = listing.next;
             let len = listing.encoder.total_len();
             let lacks_memory = len > LONG_PAGE_BYTES && !meter.try_reserve(len);
-            if listing.is_full() || lacks_memory || listing.scanned_bytes > LIST_SCANNED_BYTES {
+            let is_long = len > reader.reply_max_bytes.max(LONG_PAGE_BYTES);
+            if listing.is_full()
+                || is_long
+                || lacks_memory
+                || listing.scanned_bytes > LIST_SCANNED_BYTES
+            {
                 listing.stopped_at = Some(turn);
                 break;
             }

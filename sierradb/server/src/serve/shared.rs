@@ -18,7 +18,6 @@ use crate::data::store::Store;
 use crate::read::plan::ReadContext;
 use crate::read::timestamp_cache::TimestampCache;
 use crate::serve::conn::Tls;
-use crate::serve::handler::UsageWarnings;
 use crate::serve::memory::budget::AppendBudget;
 use crate::serve::memory::stream_lists::StreamListBudget;
 use crate::serve::memory::uploads::UploadSlots;
@@ -60,7 +59,7 @@ pub(crate) struct Shared {
     pub(crate) stream_lists: StreamListBudget,
     /// The memory budget for the large filters of subscriptions and reads.
     pub(crate) filters: FilterBudget,
-    pub(crate) usage_warnings: UsageWarnings,
+    pub(crate) usage_warnings: (),
     /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,
     /// The scheduler for subscriptions that have events to read.

@@ -27,6 +27,7 @@ mod hostile;
 mod http;
 mod image;
 mod incomplete;
+mod intent;
 mod keys;
 mod large;
 mod last_backup;

@@ -115,9 +115,7 @@ impl ReplayChecker {
 
     fn apply_seek(&self, group: &mut Group, seek: &GroupSeek) {
         let model = &mut group.model;
-        if let Some(filter) = &seek.filter {
-            model.wanted.filter = filter.clone();
-        }
+        model.wanted.filter = seek.resulting_filter(&model.wanted.filter);
         let starts = match seek.start {
             Some(start) => Some(model.start_sequences(&self.disk_log, self.partitions, start)),
             None => seek.from.as_ref().map(|it| self.start_sequences(it)),
@@ -126,7 +124,7 @@ impl ReplayChecker {
         // The model does not know the positions that the group keeps, and these requests depend on them.
         group.is_lost = match &seek.from {
             Some(from) => matches!(from, FollowFrom::Map { default: None, .. }),
-            None => seek.filter.is_some(),
+            None => seek.clears_filter || !seek.filter.is_empty(),
         };
     }
 

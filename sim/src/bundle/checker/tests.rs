@@ -35,8 +35,8 @@ fn violations(script: &str) -> Vec<String> {
 #[test]
 fn a_reply_that_does_not_fit_its_request_is_a_violation() {
     for (script, signature) in [
-        ("EWRITE * CHECK TAG t EVENT s E => EWRITE * EVENT s E", "conditions/ignored"),
-        ("EWRITE * EVENT s E => EWRITE * CHECK TAG t EVENT s E", "conditions/refused"),
+        ("EWRITE * KEY s CHECK TAG t EVENT s E => EWRITE * EVENT s E", "conditions/ignored"),
+        ("EWRITE * EVENT s E => EWRITE * KEY s CHECK TAG t EVENT s E", "conditions/refused"),
         ("EAPPEND s E EXPECTED_VERSION 0 => EAPPEND s E", "conditions/version-ignored"),
         ("EAPPEND s E PAYLOAD a => EAPPEND s E PAYLOAD b", "invention/event"),
         ("ETRIM s BEFORE 1 => ETRIM s BEFORE 2", "trimmed/unrequested"),

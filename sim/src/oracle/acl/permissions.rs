@@ -101,7 +101,8 @@ fn stream_permissions(command: &AnyCommand) -> Vec<Permission> {
         AnyCommand::EPSubFiltered(it) => return filter_permissions(&it.filter),
         AnyCommand::EGroup(EGroup::Create(it)) => return filter_permissions(&it.filter),
         AnyCommand::EGroup(EGroup::Seek(it)) => {
-            return it.filter.as_ref().map(filter_permissions).unwrap_or_default();
+            let is_replaced = it.clears_filter || !it.filter.alternatives.is_empty();
+            return if is_replaced { filter_permissions(&it.filter) } else { Default::default() };
         }
         AnyCommand::EGroup(EGroup::Read(_)) => {
             return vec![Permission::Command("eread".to_owned())];

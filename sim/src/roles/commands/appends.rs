@@ -110,7 +110,7 @@ pub(super) fn key_of(write: &EWrite) -> Result<Uuid, Refusal> {
     let searches = write.conditions.iter().any(|it| matches!(it, Condition::Absent { .. }));
     match (&write.key, streams.find(|it| it.as_bytes() != first)) {
         (Some(key), _) => Ok(key.uuid()),
-        (None, None) if write.is_strict && searches => Err(Refusal::CheckWithoutKey),
+        (None, None) if searches => Err(Refusal::CheckWithoutKey),
         (None, None) => Ok(default_partition_key(first)),
         (None, Some(second)) => Err(Refusal::DifferentKeys {
             first: Quoted::new(first),
@@ -206,7 +206,7 @@ impl Client<'_> {
             return reply
                 .require_refusal(&key_of(write).err().ok_or_else(|| reply.format_violation())?);
         };
-        if write.is_strict && self.is_refused_by_lookup(&append, reply.value)? {
+        if self.is_refused_by_lookup(&append, reply.value)? {
             return self.record_not_stored(pending.append.take());
         }
         let Some(events) = self.check_outcome(pending, reply)? else { return Ok(()) };
@@ -223,7 +223,7 @@ impl Client<'_> {
         append.to_conditional().check_stored(self.world)
     }
 
-    /// Returns whether the lookup of a strict write, which precedes its other checks, explains `reply`.
+    /// Returns whether the lookup of a write, which precedes its other checks, explains `reply`.
     fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> CheckResult<bool> {
         let Value::Error { code, text } = reply else { return Ok(false) };
         self.world.read_disks()?;

@@ -30,6 +30,8 @@ pub(super) struct Session {
     pub(super) name: Bytes,
     pub(super) library: (Bytes, Bytes),
     pub(super) transaction: Option<Transaction>,
+    /// Whether a `MULTI` was refused, and its transaction has not ended.
+    pub(super) is_multi_refused: bool,
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) is_closing: bool,
 }
@@ -58,9 +60,11 @@ impl Session {
     /// transaction, and any other rejection makes the later `EXEC` fail.
     fn record_rejection(&mut self, name: Option<&str>) {
         if matches!(name, Some("EXEC" | "DISCARD")) {
-            self.transaction = None;
+            (self.transaction, self.is_multi_refused) = (None, false);
         } else if let Some(transaction) = &mut self.transaction {
             transaction.fault.get_or_insert(Refusal::Discarded);
+        } else if name == Some("MULTI") {
+            self.is_multi_refused = true;
         }
     }
 }
@@ -103,6 +107,21 @@ impl Client<'_> {
         let Ok(command) = pending.command.clone() else { return Ok(true) };
         let runs_at_once =
             matches!(name, Some("MULTI" | "EXEC" | "DISCARD" | "WATCH" | "QUIT" | "RESET"));
+        if self.session.is_multi_refused {
+            match name {
+                Some("MULTI" | "RESET") => self.session.is_multi_refused = false,
+                Some("EXEC" | "DISCARD") => {
+                    let fault = Some(Refusal::Discarded);
+                    self.session.transaction = Some(Transaction { fault, ..Default::default() });
+                    self.session.is_multi_refused = false;
+                }
+                Some("WATCH" | "QUIT" | "AUTH" | "HELLO") => {}
+                _ => {
+                    reply.require_refusal(&Refusal::AfterRefusedMulti)?;
+                    return self.record_not_stored(pending.append.take()).map(|()| true);
+                }
+            }
+        }
         if self.session.transaction.is_some() && !runs_at_once {
             return self.check_queued(pending, &command, reply).map(|()| true);
         }

@@ -271,10 +271,11 @@ impl Client<'_> {
     }
 
     async fn test_transaction(&mut self, rng: &mut Prng) -> CheckResult {
-        self.queue_request(rng, split_args("MULTI"));
+        let multi = if rng.chance(1, 12) { "MULTI now" } else { "MULTI" };
+        self.queue_request(rng, split_args(multi));
         self.flush().await?;
         if self.session.transaction.is_none() {
-            return Ok(());
+            return self.end_refused_transaction(rng).await;
         }
         let (mut key, mut events) = (None, Vec::new());
         for request in self.queued_requests(rng) {
@@ -306,6 +307,17 @@ impl Client<'_> {
                 if let Some(pending) = self.queue_request(rng, split_args("EXEC")) {
                     pending.append = key.map(|key| Append::begin(world, key, events));
                 }
+            }
+        }
+        self.flush().await
+    }
+
+    /// Sends the rest of a transaction whose `MULTI` was refused. None of its appends may be stored.
+    async fn end_refused_transaction(&mut self, rng: &mut Prng) -> CheckResult {
+        if self.session.is_multi_refused {
+            let append = format!("EAPPEND {}0 AfterRefusedMulti", self.args.own_prefix());
+            for line in [&*append, pick(rng, &["EXEC", "DISCARD"])] {
+                self.queue_request(rng, split_args(line));
             }
         }
         self.flush().await

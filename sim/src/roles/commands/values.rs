@@ -310,7 +310,7 @@ impl<'a> ArgGenerator<'a> {
             "cursor" if is_removal => pick(rng, &["0", "0-3"]).to_owned(),
             "event_id" if is_removal => self.new_event_id(rng).to_string(),
             "name"
-                if !matches!(entry.command.name, "EREAD" | "EWRITE" | "EWRITTEN")
+                if !matches!(entry.command.name, "EREAD" | "ESUB" | "EWRITE" | "EWRITTEN")
                     && !STREAM_KEY_COMMANDS.contains(&entry.command.name) =>
             {
                 return None;
@@ -442,6 +442,7 @@ impl ArgSource for ArgGenerator<'_> {
             "metadata" if !self.has_event_id => true,
             "partition_key" | "stream_key" if self.needs_key() => rng.chance(19, 20),
             "strict" | "version" | "filter" | "tag" | "text" | "event_name" => rng.chance(1, 3),
+            "count" if self.has_many_events() => true,
             "key" => self.needs_key() || rng.chance(1, 2),
             "arguments" | "from" | "default" => rng.chance(4, 5),
             _ => rng.chance(1, 2),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::{AnyCommand, AppendEvent, EWrite, WriteEvent};
+use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::reply::Written;
 use sierradb_protocol::{
     Condition, ErrorCode, EventName, ExpectedVersion, PartitionId, Selector, Value,
@@ -234,8 +235,11 @@ impl<'a> Writer<'a> {
         }
         let checked = checked_streams(&conditions);
         let written = events.iter().map(|it| &it.event.stream_id);
-        let needs_key =
-            !written.chain(checked).all(|it| self.words.maps_to_key(topic, it.as_str()));
+        let streams: Vec<_> = written.chain(checked).map(|it| it.as_str()).collect();
+        let searches = conditions.iter().any(|it| matches!(it, Condition::Absent { .. }));
+        let needs_key = !streams.iter().all(|it| self.words.maps_to_key(topic, it))
+            || searches
+                && streams.iter().all(|it| default_partition_key(it.as_bytes()) == topic.key);
         let key = (needs_key || rng.chance(1, 4)).then(|| self.words.random_key_form(topic, rng));
         let write = self.register(EWrite::new(write_id, key, conditions, events), topic.key, false);
         self.writes.borrow_mut().push(write.clone());
@@ -325,7 +329,7 @@ impl<'a> Writer<'a> {
         let SentWrite { write, attempt, floor, .. } = sent;
         let (ctx, world) = (&self.words.env.ctx, &self.words.env.ctx.world);
         let detail = || format!("submission {} got {code} {text}", attempt.op);
-        if write.request.is_strict && self.is_refused_by_lookup(sent, code, text)? {
+        if self.is_refused_by_lookup(sent, code, text)? {
             return world.check_failure(*attempt, &AppendFailure::Busy, text);
         }
         if matches!(code, ErrorCode::WrongVer | ErrorCode::InvalidArg) {

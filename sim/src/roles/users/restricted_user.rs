@@ -136,8 +136,9 @@ impl Session<'_> {
         let replies = request_and_check(admin, connection, &lines.map(split_args)).await?;
         let [multi, queued, end, hello] = replies.as_slice() else { return Ok(()) };
         let is_spoiled = *multi == ok() && matches!(queued, Value::Error { .. });
-        let is_right =
-            matches!(hello, Value::Map(_)) && !(is_spoiled && matches!(end, Value::Array(_)));
+        let is_right = (*multi == ok() || matches!(queued, Value::Error { .. }))
+            && matches!(hello, Value::Map(_))
+            && !(is_spoiled && matches!(end, Value::Array(_)));
         Ok(require(is_right, "rights", "transaction", || format!("{lines:?} got {replies:?}"))?)
     }
 

@@ -139,6 +139,9 @@ async fn begin_activity(
     let reply = connection.link.request(request).await.ok_or(StepError::Interrupted)?;
     ctx.acl.check_reply(ctx, &ticket, &[], &reply)?;
     if matches!(reply, Value::Error { .. }) {
+        if line == "MULTI" {
+            connection.request("DISCARD").await?;
+        }
         return Ok(false);
     }
     match (activity, &ctx.login) {

@@ -46,8 +46,10 @@ pub struct GroupSeek {
     pub from: Option<FollowFrom<PartitionSelector>>,
     /// The new number of lanes, or `None` to keep it.
     pub lanes: Option<u8>,
-    /// The new filter, or `None` to keep it. An empty filter is `ALL`.
-    pub filter: Option<Filter>,
+    /// The parts of the filter to replace. The group keeps its alternatives, `SINCE` and `NOPAYLOAD` unless they are set here.
+    pub filter: Filter,
+    /// `ALL`: whether the group keeps no part of its filter.
+    pub clears_filter: bool,
     /// A time or a position to start from. If it is set, `from` has no effect.
     pub start: Option<GroupStart>,
     /// Whether the server changes nothing, and replies with a [`SeekPreview`](crate::reply::SeekPreview) instead of `OK`.
@@ -141,7 +143,34 @@ impl GroupUpdate {
 impl GroupSeek {
     /// Creates a request that keeps the lanes and the filter.
     pub fn new(group: GroupName, from: Option<FollowFrom<PartitionSelector>>) -> Self {
-        Self { group, from, lanes: None, filter: None, start: None, is_dry_run: false }
+        let filter = Filter::default();
+        Self {
+            group,
+            from,
+            lanes: None,
+            filter,
+            clears_filter: false,
+            start: None,
+            is_dry_run: false,
+        }
+    }
+
+    /// Returns whether the request replaces the names, prefixes and tags of the group.
+    pub fn replaces_alternatives(&self) -> bool {
+        self.clears_filter || !self.filter.alternatives.is_empty()
+    }
+
+    /// Returns the filter that a group with the filter `old` has after the request.
+    pub fn resulting_filter(&self, old: &Filter) -> Filter {
+        if self.clears_filter {
+            return self.filter.clone();
+        }
+        let source = if self.replaces_alternatives() { &self.filter } else { old };
+        Filter {
+            alternatives: source.alternatives.clone(),
+            since_ms: self.filter.since_ms.or(old.since_ms),
+            omits_payload: self.filter.omits_payload || old.omits_payload,
+        }
     }
 
     pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
@@ -158,37 +187,31 @@ impl GroupSeek {
             "NOPAYLOAD",
         ];
         let (group, mut is_dry_run) = (parse_group(args)?, false);
-        let (mut from, mut lanes, mut all, mut filter) =
-            (None, None, None, FilterOptions::default());
+        let (mut from, mut lanes, mut clears_filter, mut filter) =
+            (None, None, false, FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"FROM" if take_word(args, b"CURRENT") => set_once(&mut from, "FROM", None)?,
                 b"FROM" => set_once(&mut from, "FROM", Some(parse_start(args)?))?,
                 b"LANES" => set_once(&mut lanes, "LANES", parse_lane_count(args)?)?,
                 b"DRYRUN" => set_flag_once(&mut is_dry_run, "DRYRUN")?,
-                b"ALL" => set_once(&mut all, "ALL", Filter::default())?,
+                b"ALL" => set_flag_once(&mut clears_filter, "ALL")?,
                 option if filter.parse_option(option, args)? => {}
                 _ => return Err(unknown_option("EGROUP SEEK", OPTIONS, &word)),
             }
         }
-        let filter = Some(filter.finish()?).filter(|it| *it != Filter::default());
-        if all.is_some() && filter.is_some() {
-            return Err(ParseError::AllWithFilter);
-        }
         let (from, start) = from.ok_or(ParseError::MissingSeekStart)?.unzip();
-        let (filter, start) = (filter.or(all), start.flatten());
-        Ok(EGroup::Seek(Self { group, from, lanes, filter, start, is_dry_run }).into())
+        let (filter, start) = (filter.finish()?, start.flatten());
+        Ok(EGroup::Seek(Self { group, from, lanes, filter, clears_filter, start, is_dry_run })
+            .into())
     }
 
     pub(super) fn encode(&self, words: &mut Words) {
         encode_start(self.from.as_ref(), self.start, words);
         words.option("LANES", self.lanes);
         words.flag("DRYRUN", self.is_dry_run);
-        match &self.filter {
-            Some(filter) if *filter == Filter::default() => words.keyword("ALL"),
-            Some(filter) => encode_filter(filter, words),
-            None => {}
-        }
+        words.flag("ALL", self.clears_filter);
+        encode_filter(&self.filter, words);
     }
 }
 

@@ -64,7 +64,6 @@ fn egroup_parse_errors_identify_the_invalid_argument() {
         ("EGROUP SEEK g FROM AFTER 5", "invalid AFTER '5'"),
         ("EGROUP SEEK g FROM today", "TIME <milliseconds>"),
         ("EGROUP SEEK g LANES 2", "needs FROM"),
-        ("EGROUP SEEK g FROM 0 ALL NAME A", "ALL cannot"),
     ] {
         let text = parse(line).unwrap_err();
         assert!(text.contains(error), "{line}: {text}");

@@ -17,7 +17,7 @@ fn streams_are_read_from_version_0_by_default() {
     let ReadSources::Streams(streams) = &read.sources else { panic!("{read:?}") };
     assert_eq!((streams.sources.len(), streams.from.otherwise()), (2, Some(0)));
     assert_eq!((read.count, read.bytes, read.block_ms), (Some(5), Some(100), Some(0)));
-    assert_eq!(eread("EREAD STREAMS a").count(), 100);
+    assert_eq!(eread("EREAD STREAMS a").count(), u64::MAX);
     let read = eread("EREAD STREAMS a b BLOCK 10 FROM MAP a=3 b=4 COUNT 1");
     let ReadSources::Streams(streams) = read.sources else { panic!("streams") };
     let starts: Vec<_> = streams.starts().map(|(_, start)| start).collect();

@@ -15,7 +15,7 @@ fn escan(line: &str) -> EScan {
 #[test]
 fn documented_read_examples_parse() {
     let command = escan("ESCAN user-123 - +");
-    assert_eq!((command.range, command.count()), (Range::ALL, 100));
+    assert_eq!((command.range, command.count()), (Range::ALL, u64::MAX));
     assert_eq!(escan("ESCAN orders - + COUNT 100").count, Some(100));
     let command = escan("ESCAN my-stream 0 100 COUNT 50");
     assert_eq!((command.range.first(), command.range.last(), command.count()), (0, 100, 50));

@@ -84,7 +84,7 @@ fn esub_partition_key_applies_to_the_preceding_stream() {
     assert_eq!(behind.sources[0].partition_key, Some(key), "one stream: anywhere");
     assert_eq!(
         refused(&format!("ESUB a b FROM 1 PARTITION_KEY {KEY}")),
-        "INVALIDARG PARTITION_KEY must follow its stream id"
+        "INVALIDARG KEY or PARTITION_KEY must follow its stream id"
     );
     for between in ["", "FROM 0"] {
         let line = format!("ESUB a PARTITION_KEY {KEY} {between} PARTITION_KEY {KEY}");
@@ -146,7 +146,7 @@ fn invalid_subscriptions_return_the_documented_errors() {
         ),
         (
             "ESUB s FROM 0 COUNT 5",
-            "unknown option 'COUNT' for ESUB: expected PARTITION_KEY, FROM, WINDOW or PUSH",
+            "unknown option 'COUNT' for ESUB: expected KEY, PARTITION_KEY, FROM, WINDOW or PUSH",
         ),
         (
             "EPSUB * WINDOWS 5",

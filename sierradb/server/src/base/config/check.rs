@@ -80,8 +80,6 @@ pub struct Config {
     pub strict_versioning: bool,
     /// Whether an append is refused if its partition key differs from the key derived from its stream ids.
     pub strict_keys: bool,
-    /// Whether every `EWRITE` is treated as if it had the option `STRICT`.
-    pub strict_writes: bool,
     /// The rule that derives a default partition key from a stream id. Once the store is open, this is the rule stored
     /// in the database rather than the configured rule.
     pub key_rule: KeyRule,
@@ -349,7 +347,6 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
         open_files: u64::MAX,
         strict_versioning: settings.boolean("append.strict_versioning"),
         strict_keys: settings.boolean("append.strict_keys"),
-        strict_writes: settings.boolean("append.strict_writes"),
         key_rule: check_key_rule(&settings)?,
         require_event_id: settings.boolean("append.require_event_id"),
         password: settings.text("auth.password"),

@@ -80,8 +80,6 @@ pub const KEYS: &[Key] = &[
     ),
     key("append.strict_versioning", ValueKind::Switch, Some("false"))
         .help("Refuse appends unless `EXPECTED_VERSION` is `empty` or a version number"),
-    key("append.strict_writes", ValueKind::Switch, Some("false"))
-        .help("Treat every `EWRITE` as if it had the option `STRICT`"),
     key("auth.password", ValueKind::Secret, None).help(
         "Password of the user `default`. It has no command-line flag. If it is unset and the \
          users do not restrict `default`, clients need no login",
@@ -325,6 +323,7 @@ pub const KEYS: &[Key] = &[
 
 /// Obsolete keys. Setting one of them has no effect other than a warning.
 pub const OBSOLETE_KEYS: &[&str] = &[
+    "append.strict_writes",
     "bucket.ids",
     "heartbeat.interval_ms",
     "heartbeat.timeout_ms",

@@ -13,7 +13,7 @@ use crate::serve::handler::strict_write::KeyConflictCheck;
 use crate::serve::handler::{
     Caller, acl, channel, client, config_get, diagnostics, ebackup, ecluster, ewritten, group,
     info, paged_read, read, removal, routing, seek, stream_info, subscribe, system, transaction,
-    usage_warnings, write,
+    write,
 };
 use crate::serve::session::multi::Multi;
 use crate::serve::session::reply_queue::DataAccess;
@@ -25,7 +25,7 @@ use crate::serve::shared::Shared;
 pub(crate) enum Target {
     /// An append, with its partition key and the partition that it writes to.
     Append(AppendKey, PartitionId),
-    /// A strict write that must first look up streams in other partitions. It runs exclusively, so that the lookup sees
+    /// A write that must first look up streams in other partitions. It runs exclusively, so that the lookup sees
     /// all earlier appends of its connection and no later one.
     StrictAppend(AppendKey, PartitionId, Box<KeyConflictCheck>),
     /// The commands queued since `MULTI`, and the partition of their appends, if any.
@@ -45,6 +45,21 @@ pub(crate) enum Target {
 impl Target {
     pub(crate) fn is_append(&self) -> bool {
         matches!(self, Self::Append(..) | Self::StrictAppend(..) | Self::Transaction(_, Some(_)))
+    }
+
+    /// Turns a write into an ordinary append if its lookup can be answered from memory, so that it overlaps with the
+    /// other appends of its connection. `is_settled` tells whether none of those is in flight to a partition.
+    pub(crate) fn skip_lookup(
+        self,
+        shared: &Shared,
+        is_settled: impl Fn(PartitionId) -> bool,
+    ) -> Self {
+        match self {
+            Self::StrictAppend(key, at, lookup) if lookup.is_known_to_pass(shared, is_settled) => {
+                Self::Append(key, at)
+            }
+            other => other,
+        }
     }
 
     /// Returns the kind of access, which determines the requests that may run concurrently.
@@ -155,7 +170,6 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
             _ => target_mismatch("EAPPEND"),
         },
         Command::EMAppend(command) => {
-            usage_warnings::check_emappend(caller, &command);
             with_partition(caller, &target, |it, at| append::emappend(it, at, command))
         }
         Command::Exec => match target {
@@ -202,7 +216,6 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::PSubscribe(globs) => channel::subscribe_patterns(caller, globs),
         Command::Memory(Memory::Stats) => diagnostics::memory_stats(caller),
         Command::ESub(command) => {
-            usage_warnings::check_streams(caller, "ESUB", &command);
             let streams = command.sources.len();
             caller.shared.stream_lists.reserve(streams, subscribe::esub(caller, command))
         }

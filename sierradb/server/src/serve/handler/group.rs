@@ -8,7 +8,7 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{AnyCommand, EGroup};
 use sierradb_protocol::{Refusal, Sink};
 
-use super::{Caller, Target, usage_warnings};
+use super::{Caller, Target};
 use crate::base::clients::Client;
 use crate::base::errors;
 use crate::base::limits::GROUP_CHANGE_ATTEMPTS;
@@ -68,7 +68,6 @@ impl GroupRequest {
             }
             EGroup::Create(create) => {
                 Box::pin(service.create(create, |it| self.authorize(it))).await?;
-                usage_warnings::check_group(&create.group, &create.filter);
                 Ok(Reply::OK)
             }
             EGroup::Delete(name) => {
@@ -116,12 +115,7 @@ impl GroupRequest {
                 Ok(self.encoded_reply(|sink| preview.write_to(sink)))
             }
             EGroup::Seek(seek) => {
-                Box::pin(route.service.seek(route, seek)).await?;
-                if let Some(filter) = &seek.filter {
-                    let old_filter = &route.group.create.filter;
-                    usage_warnings::check_new_filter(&seek.group, old_filter, filter);
-                }
-                Ok(Reply::OK)
+                Box::pin(route.service.seek(route, seek)).await.map(|()| Reply::OK)
             }
             EGroup::Retry { stream, .. } => {
                 let partition = stream.as_ref().map(|it| it.partition);

@@ -8,8 +8,8 @@ use sierradb_protocol::command::{
 };
 use sierradb_protocol::{Filter, Refusal};
 
+use super::Caller;
 use super::budgeted_read::{BudgetedRead, reserve_reply, run_within_budget};
-use super::{Caller, usage_warnings};
 use crate::base::filter_budget::BudgetedSearch;
 use crate::read::plan::{ReadContext, ReadPlan, ReadStart};
 use crate::read::reply_budget::ReplyBudget;
@@ -17,9 +17,6 @@ use crate::read::{stream_list, unordered};
 use crate::serve::session::{Reply, Work};
 
 pub(super) fn eread(caller: &Caller<'_>, command: ERead) -> Work {
-    if let ReadSources::Streams(streams) = &command.sources {
-        usage_warnings::check_streams(caller, "EREAD STREAMS", streams);
-    }
     let plan =
         basic_plan(caller, command.count(), command.bytes, ReadStart::Sources(command.sources));
     start_read(caller, ReadRequest::Events(ReadPlan { block_ms: command.block_ms, ..plan }))
@@ -63,7 +60,6 @@ pub(super) fn eall_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Resul
 }
 
 pub(super) fn estreams(caller: &Caller<'_>, command: EStreams) -> Work {
-    usage_warnings::check_wildcards(caller, command.prefix.iter().map(|it| ("PREFIX", it)));
     start_read(caller, ReadRequest::Streams(command, caller.state.dialect))
 }
 
@@ -72,8 +68,6 @@ pub(super) fn reserve_search(
     caller: &Caller<'_>,
     filter: &Filter,
 ) -> Result<BudgetedSearch, Refusal> {
-    usage_warnings::check_selectors(caller, filter.alternatives.iter());
-    usage_warnings::check_time(caller, "SINCE", filter.since_ms);
     caller.shared.filters.reserve(filter)
 }
 

@@ -27,13 +27,11 @@ use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
 pub(crate) fn seek_stream(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
-    super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
     let searched = (partition, Subject::Stream(command.stream_id.detached()));
     seek(caller, searched, command.timestamp_ms, None)
 }
 
 pub(crate) fn seek_partition(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
-    super::usage_warnings::check_time(caller, "TIME", Some(command.timestamp_ms));
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
     let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
         || mutant!(caller.shared.io, seek_sees_all_streams);

@@ -1,4 +1,4 @@
-//! Refuses strict writes whose key is probably a mistake.
+//! Refuses an `EWRITE` whose key is probably a mistake.
 //!
 //! The node that receives a write checks it with ordinary reads, so the leader needs no support for it. The reads are
 //! not atomic with the write, and miss a stream that is created at the same time.
@@ -31,9 +31,13 @@ pub(crate) struct KeyConflictCheck {
 }
 
 impl KeyConflictCheck {
-    /// Returns the lookup for a strict write with the key `key`, or `None` if it needs none.
+    /// Returns the lookup for a write with the key `key`, or `None` if it needs none.
     pub(super) fn for_write(shared: &Shared, key: Uuid, command: &EWrite) -> Option<Self> {
         if command.key.is_none() || shared.config.strict_keys {
+            return None;
+        }
+        // An import must be able to copy two streams with the same id.
+        if command.conditions.is_empty() && command.events.iter().all(|it| it.event.is_copy()) {
             return None;
         }
         let needs_events = |it| matches!(it, ExpectedVersion::Exists | ExpectedVersion::Exact(_));
@@ -63,6 +67,22 @@ impl KeyConflictCheck {
             None => command.events.first().and_then(|it| it.event.event_id),
         };
         Some(Self { partition, first_id, streams: must_exist.into_keys().cloned().collect() })
+    }
+
+    /// Returns whether a single server knows without a disk read that none of the streams exists in the partition of its
+    /// default key, and whether all of those partitions are settled.
+    pub(super) fn is_known_to_pass(
+        &self,
+        Shared { database, .. }: &Shared,
+        is_settled: impl Fn(PartitionId) -> bool,
+    ) -> bool {
+        database.node().is_none()
+            && self.streams.len() <= STRICT_LOOKUPS.get()
+            && self.streams.iter().all(|id| {
+                let partition =
+                    database.partition_of_key(database.key_rule().key_of(id.as_bytes()));
+                is_settled(partition) && database.local().known_stream_len(partition, id) == Some(0)
+            })
     }
 
     /// Fails if one of the streams exists under its default key, unless the write is already stored.

@@ -15,6 +15,7 @@ pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
     if caller.state.multi.is_some() {
         return Refusal::NestedMulti.into();
     }
+    caller.state.is_multi_refused = false;
     caller.state.multi = Some(Box::new(Multi::new(caller.shared, caller.client)));
     Reply::OK
 }
@@ -22,6 +23,7 @@ pub(crate) fn begin(caller: &mut Caller<'_>) -> Reply {
 pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
     match caller.state.multi.take() {
         Some(_) => Reply::OK,
+        None if std::mem::take(&mut caller.state.is_multi_refused) => Reply::OK,
         None => Refusal::WithoutMulti { command: "DISCARD" }.into(),
     }
 }
@@ -29,6 +31,9 @@ pub(crate) fn discard(caller: &mut Caller<'_>) -> Reply {
 /// Takes the open transaction from the connection for `EXEC`, and returns it as a dispatch `Target`. The transaction
 /// ends even if `EXEC` is refused.
 pub(crate) fn take_exec_target(state: &mut SessionState) -> Target {
+    if std::mem::take(&mut state.is_multi_refused) {
+        return Target::Refused(Refusal::Discarded);
+    }
     let Some(mut multi) = state.multi.take() else {
         return Target::Refused(Refusal::WithoutMulti { command: "EXEC" });
     };

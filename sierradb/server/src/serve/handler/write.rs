@@ -13,7 +13,7 @@ use super::append::{AppendKey, DraftBuilder};
 use super::large_append::{self, QueuedAppend};
 use super::strict_write::{self, KeyConflictCheck};
 use super::write_order::{PositionReply, is_clock_past};
-use super::{Caller, SubmittedEvents, Target, usage_warnings};
+use super::{Caller, SubmittedEvents, Target};
 use crate::base::errors;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::session::{ReplyFormat, Work};
@@ -24,13 +24,11 @@ pub(super) fn resolve_target(shared: &Shared, command: &EWrite) -> Result<Target
     let rule = shared.database.key_rule();
     let key = resolve_key(rule, command)?;
     let partition = shared.database.partition_of_key(key.partition_key());
-    if command.is_strict || shared.config.strict_writes {
-        strict_write::require_explicit_key(rule, command)?;
-        if let Some(lookup) = KeyConflictCheck::for_write(shared, key.partition_key(), command) {
-            return Ok(Target::StrictAppend(key, partition, Box::new(lookup)));
-        }
-    }
-    Ok(Target::Append(key, partition))
+    strict_write::require_explicit_key(rule, command)?;
+    Ok(match KeyConflictCheck::for_write(shared, key.partition_key(), command) {
+        Some(lookup) => Target::StrictAppend(key, partition, Box::new(lookup)),
+        None => Target::Append(key, partition),
+    })
 }
 
 /// Returns the partition key of an `EWRITE`. If the request specifies no key, all of its streams must have the same
@@ -61,7 +59,6 @@ pub(super) fn run(
     command: EWrite,
     lookup: Option<Box<KeyConflictCheck>>,
 ) -> Work {
-    usage_warnings::check_conditions(caller, &command.conditions);
     let mut drafting = DraftBuilder::new(caller.shared, caller.arrival(), &key);
     if !command.conditions.is_empty() {
         drafting = drafting.without_strict_versioning();

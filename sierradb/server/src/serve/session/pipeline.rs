@@ -23,7 +23,7 @@ use crate::base::ids::IdGenerator;
 use crate::base::knobs::LONG_REQUEST_WORDS;
 use crate::base::metrics::{OutcomeBatch, RequestOutcome, RequestStatus};
 use crate::base::slow_log::RequestSummary;
-use crate::serve::handler::{self, Caller, Target};
+use crate::serve::handler::{self, Caller, Suspects, Target};
 use crate::serve::memory::requests::refuse_oversized;
 use crate::serve::pubsub::push_format::pubsub_dialect;
 use crate::serve::session::reply_queue::{DataAccess, ReplyQueue, RequestInfo, Work};
@@ -47,6 +47,8 @@ pub(crate) struct Session {
     subscriptions: Subscriptions,
     /// A request that cannot start until another thread has parsed it or hashed its password.
     offloaded: Option<OffloadedRequest>,
+    /// A request with suspicious arguments, which are looked up once all earlier requests have finished.
+    screened: Option<ScreenedRequest>,
     /// A parsed request that must wait for earlier requests to finish.
     waiting: Option<WaitingRequest>,
     /// Whether exclusive work, such as creating a subscription or changing users, is blocking later requests.
@@ -69,6 +71,12 @@ struct OffloadedRequest {
     received: Mono,
 }
 
+struct ScreenedRequest {
+    command: AnyCommand,
+    verdict: Fut<'static, Result<(), Refusal>>,
+    received: Mono,
+}
+
 struct WaitingRequest {
     command: AnyCommand,
     target: Target,
@@ -86,6 +94,7 @@ impl Session {
             subscriptions: Subscriptions::new(state.dialect, client.kill.clone()),
             replies: ReplyQueue::default(),
             offloaded: None,
+            screened: None,
             waiting: None,
             is_exclusive: false,
             is_closing: false,
@@ -111,8 +120,8 @@ impl Session {
 
     /// Whether a further request may be given to [`Session::accept_request`].
     pub(crate) fn can_accept(&self) -> bool {
-        let is_open = !self.is_closing && !self.is_exclusive && self.offloaded.is_none();
-        is_open && self.waiting.is_none() && self.replies.can_start(DataAccess::Nothing)
+        let is_open = !self.is_closing && !self.is_exclusive;
+        is_open && !self.has_unstarted_request() && self.replies.can_start(DataAccess::Nothing)
     }
 
     /// Whether the connection is to be closed once everything is answered.
@@ -121,7 +130,11 @@ impl Session {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.offloaded.is_none() && self.waiting.is_none() && self.replies.is_empty()
+        !self.has_unstarted_request() && self.replies.is_empty()
+    }
+
+    fn has_unstarted_request(&self) -> bool {
+        self.offloaded.is_some() || self.screened.is_some() || self.waiting.is_some()
     }
 
     /// Resets the count of bytes read since the last yield. Called each time the connection task is polled.
@@ -147,7 +160,7 @@ impl Session {
     /// final frame. In-flight requests are still answered.
     pub(crate) fn stop(&mut self) {
         self.is_closing = true;
-        (self.offloaded, self.waiting) = (None, None);
+        (self.offloaded, self.screened, self.waiting) = (None, None, None);
         self.subscriptions.end_gracefully();
     }
 
@@ -183,22 +196,42 @@ impl Session {
         true
     }
 
+    /// Resumes the request in `screened` once its arguments are looked up. Returns whether it was resumed.
+    fn poll_screened(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(request) = self.screened.as_mut().filter(|_| self.replies.is_empty()) else {
+            return false;
+        };
+        let Poll::Ready(verdict) = request.verdict.as_mut().poll(context) else { return false };
+        if let Some(ScreenedRequest { command, received, .. }) = self.screened.take() {
+            // The user may have lost a permission during the lookup.
+            match self.check_allowed(&command).or(verdict.err()) {
+                Some(refusal) => self.reject(error_reply(&refusal), Some(command.spec()), received),
+                None => self.admit(command, received),
+            }
+        }
+        true
+    }
+
     /// Rejects, queues or admits a request after parsing. `name` is its first word.
     fn handle_parsed(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
         match command {
             Ok(command) => match self.check_allowed(&command) {
                 Some(refusal) => {
                     let spec = command.spec();
-                    let error = match spec.name == "EXEC" && self.state.multi.is_some() {
+                    let is_open = self.state.multi.is_some() || self.state.is_multi_refused;
+                    let error = match spec.name == "EXEC" && is_open {
                         true => exec_aborted(format!("{} {refusal}", refusal.code())),
                         false => error_reply(&refusal),
                     };
                     self.reject(error, Some(spec), now);
                 }
-                None if self.state.multi.is_some() && !Profile::of(&command).skips_queue => {
-                    self.queue_for_exec(command, now);
-                }
-                None => self.start_or_defer(command, now),
+                None => match Suspects::of(&command) {
+                    Some(suspects) => {
+                        let verdict = Box::pin(suspects.verify(Arc::clone(&self.shared)));
+                        self.screened = Some(ScreenedRequest { command, verdict, received: now });
+                    }
+                    None => self.admit(command, now),
+                },
             },
             Err(error) => {
                 let (code, text) = self.parse_error_reply(&error, name);
@@ -212,12 +245,30 @@ impl Session {
         }
     }
 
+    /// Starts or queues a valid request that its user may send.
+    #[inline]
+    fn admit(&mut self, command: AnyCommand, now: Mono) {
+        // A login is allowed after a refused `MULTI`, because its absence may be the cause.
+        if self.state.is_multi_refused
+            && !Profile::of(&command).skips_queue
+            && !command.spec().runs_before_login()
+        {
+            self.reject(error_reply(&Refusal::AfterRefusedMulti), Some(command.spec()), now);
+        } else if self.state.multi.is_some() && !Profile::of(&command).skips_queue {
+            self.queue_for_exec(command, now);
+        } else {
+            self.start_or_defer(command, now);
+        }
+    }
+
     /// Starts a request, or stores it in `waiting` if earlier requests must finish first.
     fn start_or_defer(&mut self, command: AnyCommand, now: Mono) {
         let target = match command {
             AnyCommand::Base(Command::Exec) => {
                 handler::transaction::take_exec_target(&mut self.state)
             }
+            AnyCommand::EWrite(_) => handler::resolve_target(&self.shared, &command)
+                .skip_lookup(&self.shared, |it| self.replies.can_start(DataAccess::Read(it))),
             _ => handler::resolve_target(&self.shared, &command),
         };
         if self.can_start(&target) {
@@ -350,9 +401,11 @@ impl Session {
         {
             // End the transaction even though `EXEC` or `DISCARD` was rejected, because the client considers it ended.
             // Otherwise the next append would be queued and never stored.
-            self.state.multi = None;
+            (self.state.multi, self.state.is_multi_refused) = (None, false);
         } else if let Some(multi) = &mut self.state.multi {
             multi.abort(Refusal::Discarded);
+        } else if command.is_some_and(|spec| spec.name == "MULTI") {
+            self.state.is_multi_refused = true;
         }
         let ticket = self.request_info(command, now);
         self.log_request(|| request_log::rejection_line(command), now);
@@ -453,7 +506,7 @@ impl Session {
 
     /// Polls the in-flight requests and writes the replies that are ready. Returns whether any progress was made.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>, out: &mut OutputBuffer) -> bool {
-        let has_taken = self.poll_offloaded(context);
+        let has_taken = self.poll_offloaded(context) | self.poll_screened(context);
         self.replies.poll_reads(context);
         let first = self.replies.pop_ready(context);
         if first.is_none() && self.waiting.is_none() {

@@ -40,6 +40,9 @@ pub(crate) struct SessionState {
     pub(crate) replies: ReplyMode,
     pub(crate) append_order: AppendOrder,
     pub(crate) multi: Option<Box<Multi>>,
+    /// Whether the client has sent a `MULTI` that was refused, and has not ended that transaction. A pipeline sends its
+    /// commands before it sees the refusal, and they must not run one by one.
+    pub(crate) is_multi_refused: bool,
     /// The reader for this connection after `READONLY` in a cluster.
     pub(crate) local_reader: Option<Arc<ReadContext>>,
 }
@@ -54,6 +57,7 @@ impl SessionState {
             replies: ReplyMode::On,
             append_order: AppendOrder::Off,
             multi: None,
+            is_multi_refused: false,
             local_reader: None,
         }
     }

@@ -8,7 +8,7 @@ use sierradb::{EventRecord, EventRef, EventVisitor, Matches, ReadError, ReadRang
 use sierradb_io::{Mono, mutant, site};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::GroupRead;
-use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, GROUP_TRIES_WARNED, SCAN_COUNT_DEFAULT};
+use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, GROUP_BATCH_DEFAULT, GROUP_TRIES_WARNED};
 use sierradb_protocol::reply::{GroupBatchView, write_positioned};
 use sierradb_protocol::{Delivery, PartitionId, Sink, StreamId};
 
@@ -141,7 +141,7 @@ fn plan_batch<'a>(
     let retry = stream.and_then(|it| cursor.parks.get(&it).map(|park| (it, park.version)));
     let position = *cursor.position_mut(retry.as_ref().map(|(stream, _)| stream.as_str()));
     let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
-    let asked = usize::try_from(read.count.map_or(SCAN_COUNT_DEFAULT, u64::from)).unwrap_or(1);
+    let asked = usize::try_from(read.count.map_or(GROUP_BATCH_DEFAULT, u64::from)).unwrap_or(1);
     let asked = if position.failures > 0 || is_probe { 1 } else { asked };
     let (end, max_events) = match &repeats {
         Some(lease) => (lease.batch.end, lease.batch.events.min(asked)),

@@ -47,7 +47,7 @@ impl GroupService {
         if let Some(from) = &seek.from {
             (create.from, create.start) = (from.clone(), seek.start);
         }
-        create.filter = seek.filter.clone().unwrap_or(create.filter);
+        create.filter = seek.resulting_filter(&create.filter);
         create.lanes = seek.lanes.unwrap_or(create.lanes);
         if !matches!(seek.from, None | Some(FollowFrom::Map { default: None, .. })) {
             let starts = self.resolve_starts(&create).await?;

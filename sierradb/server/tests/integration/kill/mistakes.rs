@@ -1,60 +1,8 @@
-//! The warnings of the server's log and of `sierradb group` for valid requests that are probably mistakes.
+//! The warnings and advice of the server's log and of `sierradb group`.
 
 use crate::kill::fleet::Unit;
-use crate::kill::ordered::call;
 use crate::process::{READY, run_at};
 use crate::resp::{Client, Fields};
-
-#[test]
-fn server_log_and_cli_warn_about_a_wildcard_in_a_group_prefix() {
-    let unit = Unit::new(&[], &[]).started();
-    call(&unit, "EGROUP CREATE plain FROM 0 PREFIX order-");
-    call(&unit, "EGROUP CREATE starred FROM 0 NAME Paid PREFIX order-*");
-    unit.logs("PREFIX has no wildcards");
-    let log = unit.log();
-    let [line] =
-        Vec::from_iter(log.lines().filter(|it| it.contains("wildcards"))).try_into().unwrap();
-    assert!(line.contains("starred") && line.contains("order-*"), "{line}");
-
-    for (words, is_warned) in [("list", true), ("info starred", true), ("info plain", false)] {
-        let err = run_at(unit.client, &format!("group {words}")).exits(0).stderr;
-        assert_eq!(
-            err.starts_with("warning: group 'starred': PREFIX has no wildcards"),
-            is_warned,
-            "{words}: {err}"
-        );
-    }
-}
-
-#[test]
-fn warning_about_a_misused_option_is_logged_once_and_omits_the_option_value() {
-    let unit = Unit::new(&[], &[]).started();
-    let mistakes = [
-        ("EWRITE * CHECK TAG ada* EVENT s E", "TAG has no wildcards"),
-        ("EALL 0 TAG ada*", "TAG has no wildcards"),
-        ("EMAPPEND 550e8400-e29b-41d4-a716-446655440000 t E TAG ada", "EMAPPEND has no option TAG"),
-        ("EALL 0 SINCE 1700000000", "SINCE takes milliseconds"),
-        ("EREAD STREAMS s NAME E", "EREAD STREAMS has no option NAME"),
-    ];
-    for (request, warning) in mistakes {
-        call(&unit, request);
-        call(&unit, request);
-        unit.logs(warning);
-    }
-    let log = unit.log();
-    assert!(mistakes.iter().all(|(_, warning)| log.matches(warning).count() == 1), "{log}");
-    assert!(!log.contains("ada*"), "{log}");
-}
-
-#[test]
-fn a_seek_with_since_alone_and_in_seconds_gets_two_warnings() {
-    let unit = Unit::new(&[], &[]).started();
-    call(&unit, "EGROUP CREATE g FROM 0 PREFIX order-");
-    call(&unit, "EGROUP SEEK g FROM 0 SINCE 1700000000");
-    unit.logs("give 1700000000000");
-    unit.logs("has replaced the whole filter");
-    run_at(unit.client, "group list").exits(0).reports("SINCE takes milliseconds");
-}
 
 #[test]
 fn server_log_and_cli_name_an_event_that_keeps_failing() {

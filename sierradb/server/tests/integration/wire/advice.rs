@@ -30,17 +30,14 @@ fn write_across_partition_keys_fails_and_explains_that_streams_cannot_change_key
     client.store("EWRITE t EVENT acct-a Debited");
     client.store("EWRITE t EVENT acct-b Credited");
     assert_eq!(["ESVER acct-a", "ESVER acct-b"].map(|it| integer(&client.call(it))), [1, 1]);
-    // As the guide warns, the same stream id under a different key is a different stream.
-    client.store("EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited");
-    assert_eq!(integer(&client.call("ESVER acct-b")), 1);
+    let second = "EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited";
+    assert_refused(client, second, warning);
 }
 
 #[test]
 fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
     let server = TestServer::start();
     let client = &mut server.resp3();
-    let key = client.store("EWRITE * KEY k EVENT t E").string("partition_key");
-    let read_by_key = format!("EREAD STREAMS t PARTITION_KEY {key} FROM 0");
     for (mistake, hint, remedy) in [
         ("EAPPEND s E TAG x", "; only EWRITE stores tags", "EWRITE * EVENT s E TAG x"),
         (
@@ -51,9 +48,8 @@ fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
         (
             "EAPPEND s E CHECK TAG y",
             "; only EWRITE has conditions",
-            "EWRITE * CHECK TAG y EVENT s E",
+            "EWRITE * KEY s CHECK TAG y EVENT s E",
         ),
-        ("ESUB t FROM 0 KEY k", "; a list of streams does not accept KEY", &read_by_key),
         (
             "EWRITE * TAG x EVENT s E",
             "; the options of an event follow",
@@ -62,7 +58,7 @@ fn error_for_an_option_on_the_wrong_command_suggests_a_working_alternative() {
         (
             "EWRITE * PREFIX z EVENT s E",
             "; a condition begins with CHECK",
-            "EWRITE * CHECK PREFIX z EVENT s E",
+            "EWRITE * KEY s CHECK PREFIX z EVENT s E",
         ),
         ("ESCAN s - + NAME E", "; filters need EREAD KEY", "EREAD KEY s NAME E"),
         ("ESCAN s - + BLOCK 1", "; to wait for new events", "EREAD STREAMS s BLOCK 1"),

@@ -131,7 +131,7 @@ fn malformed_ewrite_stores_nothing_and_its_error_names_the_bad_argument() {
     ] {
         assert_refused(&mut client, &arguments, named);
     }
-    write(&mut client, &format!("{} {} EVENT s E {}", "x".repeat(255), checks(64), tags(64)));
+    write(&mut client, &format!("{} KEY s {} EVENT s E {}", "x".repeat(255), checks(64), tags(64)));
 }
 
 #[test]
@@ -148,9 +148,9 @@ fn ewrite_is_refused_inside_a_multi_transaction() {
 fn strict_append_settings_accept_an_ewrite_with_a_write_id_and_a_condition() {
     let (_server, mut client) =
         connected_with("[append]\nrequire_event_id = true\nstrict_versioning = true");
-    assert_refused(&mut client, "* CHECK TAG t EVENT s E", "INVALIDARG ");
+    assert_refused(&mut client, "* KEY s CHECK TAG t EVENT s E", "INVALIDARG ");
     assert_refused(&mut client, "w EVENT s E", "INVALIDARG ");
-    write(&mut client, "w CHECK TAG t EVENT s E");
+    write(&mut client, "w KEY s CHECK TAG t EVENT s E");
 }
 
 #[test]

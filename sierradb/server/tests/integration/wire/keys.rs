@@ -178,12 +178,13 @@ fn commands_for_one_stream_accept_the_name_of_a_key() {
     assert_eq!(client.call("EERASE STREAM s KEY a{7}").int("erased"), 1);
     client.call("ETRIM s BEFORE 1 KEY a{7}");
     assert_eq!(client.call("ESCAN s 0 0 KEY 7").list("events"), []);
+    client.store("EAPPEND KEY E KEY 7");
     assert_eq!(client.store(&format!("EMAPPEND {} a E KEY E", key("7"))).list("events").len(), 2);
 }
 
 #[test]
-fn a_strict_write_never_addresses_a_second_stream() {
-    for (settings, strict) in [("", "STRICT"), ("append.strict_writes = true", "")] {
+fn a_write_never_addresses_a_second_stream() {
+    for (settings, strict) in [("", "STRICT"), ("", ""), ("append.strict_writes = false", "")] {
         let (_server, mut client) = connected_with(settings);
         let early = format!("EWRITE w {strict} KEY bank EVENT bob E");
         client.raw(format!("{early}\r\nEAPPEND bob E\r\nEAPPEND ann E\r\nEWRITE * {strict} KEY bank EVENT ann E\r\n").as_bytes());

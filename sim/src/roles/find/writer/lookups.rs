@@ -1,4 +1,4 @@
-//! Checks the two lookups that belong to writes: that of a strict write for its streams, and `EWRITTEN`.
+//! Checks the two lookups that belong to writes: that of a write for its streams, and `EWRITTEN`.
 
 use sierradb_io::Prng;
 use sierradb_protocol::command::{AnyCommand, EWrite, EWritten};
@@ -19,18 +19,18 @@ use crate::violation::{CheckResult, require};
 use crate::workload::replies;
 
 impl Writer<'_> {
-    /// Creates a stream under its default key, and then writes or checks it strictly under another key. That must fail,
+    /// Creates a stream under its default key, and then writes or checks it under another key. That must fail,
     /// unless it retries a write that was sent before the stream existed.
     pub(in crate::roles::find) async fn test_strict_write(&self, rng: &mut Prng) -> CheckResult {
         let (env, topic) = (self.words.env, self.words.random_key_group(rng));
         let stream = stream_id(&format!("own{}.{}", env.number, self.next_serial()));
         let (key, partition) = self.default_location(&stream);
         if partition == topic.partition && key != topic.key {
-            return Ok(()); // the store refuses this even without `STRICT`
+            return Ok(()); // the store refuses this without a lookup
         }
         let (mut plain, mut strict) =
             (self.unconditional_write(topic, rng), self.unconditional_write(topic, rng));
-        (plain.key, strict.is_strict) = (None, true);
+        plain.key = None;
         plain.events.iter_mut().for_each(|it| it.event.stream_id = stream.clone());
         match strict.events.last_mut().filter(|_| rng.chance(1, 2)) {
             Some(last) => last.event.stream_id = stream.clone(),
