@@ -11,6 +11,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::base::config::guards::intended_guard;
 use crate::base::config::{ConfigError, ConfigFile, FileFormat, MachineInfo, Sources, memory};
 use crate::base::logging::TimestampMode;
 
@@ -22,7 +23,12 @@ pub fn collect_sources(
     file: Option<&str>,
     flags: Vec<(&'static str, &'static str, String)>,
 ) -> Result<Sources, ConfigError> {
-    Ok(Sources { file: read_file(file)?, environment: prefixed_variables("SIERRA_")?, flags })
+    let mut environment = prefixed_variables("SIERRA_")?;
+    // Loading refuses these by their names, so their values are not needed.
+    let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
+    let misspelt = names.filter(|it| !it.starts_with("SIERRA_") && intended_guard(it).is_some());
+    environment.extend(misspelt.map(|name| (name, String::new())));
+    Ok(Sources { file: read_file(file)?, environment, flags })
 }
 
 /// Returns the variables with this prefix. A non-UTF-8 value is an error, because ignoring it could drop the password and

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
+use crate::base::config::guards::intended_guard;
 use crate::base::config::hints::{self, with_hint};
 use crate::base::config::keys::{self, Key};
 use crate::base::config::spelling;
@@ -57,7 +58,7 @@ pub struct ConfigFile {
 pub struct Sources {
     /// The file, if there is one.
     pub file: Option<ConfigFile>,
-    /// The environment: names and values. Only names that begin with `SIERRA_` matter.
+    /// The environment: names and values. Only names that begin with `SIERRA_` are settings.
     pub environment: Vec<(String, String)>,
     /// The command-line flags that were given, each as (flag name, setting key, unparsed value).
     pub flags: Vec<(&'static str, &'static str, String)>,
@@ -279,7 +280,10 @@ fn load_environment(
 ) -> Result<BTreeMap<&'static str, Setting>, ConfigError> {
     let mut found: BTreeMap<&'static str, (u8, Setting)> = BTreeMap::new();
     for (variable, text) in environment {
-        let Some(rest) = variable.strip_prefix("SIERRA_") else { continue };
+        let Some(rest) = variable.strip_prefix("SIERRA_") else {
+            refuse_misspelt_guard(variable)?;
+            continue;
+        };
         let rest = rest.to_ascii_lowercase();
         let (rank, name) = key_for_variable(&rest);
         if keys::is_obsolete(&name) {
@@ -294,6 +298,7 @@ fn load_environment(
             if keys::is_section(section) && section != "memory" && !is_service_link(&rest) {
                 return Err(unknown_key_error(&name, &format!("the environment ({variable})")));
             }
+            refuse_misspelt_guard(variable)?;
             let warning = format!("ignoring environment variable {variable}: it is not a setting");
             // Kubernetes sets `SIERRA_PORT` for a service named `sierra`.
             let is_injected = rest == "port" || is_service_link(&rest);
@@ -311,6 +316,17 @@ fn load_environment(
         }
     }
     Ok(found.into_iter().map(|(name, (_, setting))| (name, setting)).collect())
+}
+
+/// Fails if `variable`, which is not a setting, was meant to be one that controls access.
+fn refuse_misspelt_guard(variable: &str) -> Result<(), ConfigError> {
+    let name = variable.to_ascii_lowercase();
+    let is_injected = name.split_once('_').is_some_and(|(_, rest)| is_service_link(rest));
+    let Some(key) = intended_guard(variable).filter(|_| !is_injected) else { return Ok(()) };
+    Err(ConfigError(format!(
+        "the environment variable {variable} is not a setting, so it would protect nothing; rename it to SIERRA_{}, or unset it",
+        key.replace('.', "_").to_ascii_uppercase()
+    )))
 }
 
 /// Returns whether a variable (lower case, without its prefix) is a Kubernetes service link. For example, a service

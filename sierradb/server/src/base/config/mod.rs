@@ -12,6 +12,7 @@
 
 pub mod check;
 pub(crate) mod environment;
+mod guards;
 pub(crate) mod hints;
 pub mod keys;
 pub mod load;

@@ -384,3 +384,37 @@ fn a_connection_that_revokes_the_user_of_its_subscription_is_closed() {
     client.raw(b"AUTH default any\r\nACL DELUSER reader\r\n");
     assert!(client.rest().ends_with(b"+OK\r\n:1\r\n"));
 }
+
+#[test]
+fn a_variable_that_was_meant_to_protect_the_server_is_never_ignored() {
+    let dir = &TestDir::new();
+    for (name, meant) in [
+        ("SIERRA_PASSWORD", "AUTH_PASSWORD"),
+        ("SIERRADB_AUTH_PASSWORD", "AUTH_PASSWORD"),
+        ("SIERRA_AUHT_PASSWORD", "AUTH_PASSWORD"),
+        ("SIERRA_DB_PASSWROD", "AUTH_PASSWORD"),
+        ("SIERA_AUTH_PASS", "AUTH_PASSWORD"),
+        ("sierra_auth_password", "AUTH_PASSWORD"),
+        ("SIERRA-AUTH-PASSWORD", "AUTH_PASSWORD"),
+        ("SIERRADB_PASSWORD_FILE", "AUTH_PASSWORD_FILE"),
+        ("SIERRA_MEMORY_PASSWORD", "AUTH_PASSWORD"),
+        ("SIERRADB_SECRET", "CLUSTER_SECRET"),
+        ("SIERRA_CLUSTR_SECRET", "CLUSTER_SECRET"),
+        ("SIERRADB_AUTH_USERS", "AUTH_USERS"),
+        ("SIERRA_TSL_CLIENT_CA_FILE", "TLS_CLIENT_CA_FILE"),
+    ] {
+        let (_, log) = refused(dir, &SERVE, &[(name, "hush")]);
+        assert!(log.contains(&format!("rename it to SIERRA_{meant},")), "{log}");
+        assert!(log.contains(name) && !log.contains("hush"), "{log}");
+    }
+    let harmless = [
+        "SIERRADB_URL",
+        "SIERRADB_AUTHORITY",
+        "SIERRADB_USER",
+        "SIERRADB_SECRET_SERVICE_HOST",
+        "SIERRA_PASSWORD_PORT_80_TCP",
+        "AWS_SECRET_ACCESS_KEY",
+        "POSTGRES_PASSWORD",
+    ];
+    Process::start(dir, &harmless.map(|name| (name, "x"))).stop();
+}

@@ -1,0 +1,54 @@
+//! Recognises environment variables that were meant to protect the server, but are not settings.
+//!
+//! Other unknown variables are ignored, because applications and orchestrators share the environment. Ignoring one of
+//! these would leave the server open.
+
+use strsim::damerau_levenshtein as distance;
+
+use super::keys::KEYS;
+
+/// Words that mark a secret, each with the setting that is meant unless the rest of the name tells more.
+const SECRET_WORDS: [(&str, &str); 4] = [
+    ("password", "auth.password"),
+    ("passwd", "auth.password"),
+    ("requirepass", "auth.password"),
+    ("secret", "cluster.secret"),
+];
+
+/// Returns the setting that the variable `name`, which is not a setting, was meant to be, if that setting controls access.
+pub(super) fn intended_guard(name: &str) -> Option<&'static str> {
+    let name = name.to_ascii_lowercase();
+    let words = words_after_prefix(&name)?;
+    let rest = words.concat();
+    let guards = KEYS.iter().map(|key| key.name).filter(|key| is_guard(key));
+    let closest = guards.map(|key| (distance(&key.replace(['.', '_'], ""), &rest), key)).min();
+    let by_word = || {
+        let is_like = |secret: &str| {
+            rest.contains(secret) || words.iter().any(|word| distance(word, secret) <= 1)
+        };
+        let is_short = words.iter().any(|word| ["pass", "pwd", "pw"].contains(word));
+        let found = SECRET_WORDS.iter().find(|(secret, _)| is_like(secret)).map(|it| it.1);
+        found.or(is_short.then_some("auth.password"))
+    };
+    // As in `SIERRA_USERS_FILE` and `SIERRA_CLIENT_CA_FILE`.
+    let lacks_section = || {
+        let is_leaf =
+            |key: &&str| key.split_once('.').is_some_and(|it| it.1.replace('_', "") == rest);
+        KEYS.iter().map(|key| key.name).filter(|key| is_guard(key)).find(is_leaf)
+    };
+    let misspelt = closest.filter(|(edits, _)| *edits <= 2 && !rest.ends_with("user"));
+    misspelt.map(|it| it.1).or_else(lacks_section).or_else(by_word)
+}
+
+fn is_guard(key: &str) -> bool {
+    ["auth.", "tls."].iter().any(|section| key.starts_with(section))
+        || SECRET_WORDS.iter().any(|(word, _)| key.contains(word))
+}
+
+/// Splits a lower-case name into the words after the product's name. Returns `None` if it begins with another word.
+fn words_after_prefix(name: &str) -> Option<Vec<&str>> {
+    let mut words = name.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+    let first = words.next()?;
+    let is_ours = ["sierra", "sierradb"].iter().any(|prefix| distance(first, prefix) <= 1);
+    is_ours.then(|| words.skip_while(|word| *word == "db").collect())
+}
