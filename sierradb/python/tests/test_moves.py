@@ -78,7 +78,7 @@ class Moves(ServerTestCase):
         kept = [json.dumps(it) for it in events if it["stream_id"] != "noise"]
         (self.folder / "events.jsonl").write_text("\n".join(kept))
         self.replace_database()
-        self.tool("import", "--renumber", "events.jsonl", self.server_option)
+        self.tool("import", "--partial", "--renumber", "events.jsonl", self.server_option)
 
     def after(self, position: int | None) -> Sequence[UUID | str]:
         found = self.leader.select_notifications(position, 100, inclusive_of_start=False)

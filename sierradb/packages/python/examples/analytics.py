@@ -19,6 +19,7 @@ QUERY = """
 
 with TemporaryDirectory() as folder, chdir(folder):
     with Path("events.jsonl").open("w") as file:
-        subprocess.run(["sierradb", "dump", "--server", sys.argv[1]], stdout=file, check=True)
+        dump = ["sierradb", "dump", "--no-trims", "--server", sys.argv[1]]
+        subprocess.run(dump, stdout=file, check=True)
     for product, cents in duckdb.execute(QUERY).fetchall():
         print(product, cents)

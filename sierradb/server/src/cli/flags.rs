@@ -31,9 +31,7 @@ Exit codes: 0 clean shutdown, 1 failed to start (configuration, port or data), 2
 const DUMP_EXAMPLES: &str = "\
 Examples:
   sierradb dump > events.jsonl
-      Export all events, one partition after another.
-  sierradb dump --ordered --trimmed > events.jsonl
-      Export all that an import needs to keep the order of the events and the versions of trimmed streams.
+      Export all events in order, and the versions of trimmed streams.
   sierradb dump --stream user-123 --since 2024-10-18T10:30:00Z
       Export the events of one stream, starting at the given time.
   sierradb dump ./data/buckets/00000/0000000001.seg
@@ -43,8 +41,8 @@ const IMPORT_EXAMPLES: &str = "\
 Examples:
   sierradb import events.jsonl --server 127.0.0.1:9091
       Import the output of `sierradb dump`.
-  echo '{\"stream_id\":\"user-1\",\"event_name\":\"UserCreated\",\"payload\":{\"name\":\"John\"}}' | sierradb import -
-      Import one event. Its id is derived from its text, so repeating the command does not store it twice.
+  echo '{\"stream_id\":\"user-1\",\"event_name\":\"UserCreated\",\"payload\":{\"name\":\"John\"}}' | sierradb import - --source john
+      Import one event. Its id is derived from the source name, so repeating the command does not store it twice.
   sierradb dump --since 2024-10-18 --server old:9090 | sierradb import --renumber -
       Copy the recent events of another server, and give them new stream versions.";
 
@@ -159,8 +157,8 @@ pub enum Command {
     Verify(VerifyArgs),
     /// Export the events of a running server as JSON, one event per line
     ///
-    /// The dump has every append that was acknowledged before it started. A dump that fails or is killed ends with a line that
-    /// `import` refuses.
+    /// The dump has every append that was acknowledged before it started. It has no users, consumer groups or retention
+    /// rules. Its lines are numbered, so `import` refuses a dump that has failed, was killed or lacks lines.
     ///
     /// If a segment file is given, prints the frames and events of that file instead. That needs no server.
     ///
@@ -173,12 +171,14 @@ pub enum Command {
     /// stored verbatim), timestamp, event_id, partition_key and the other fields that `dump` prints. Unknown fields are an
     /// error. Consecutive events with the same transaction_id are stored atomically.
     ///
-    /// Events that the file marks as erased are erased, which needs permission for EERASE. The trimmed streams of `dump
-    /// --trimmed` need permission for ETRIM. Both enable a feature flag, which rules out a downgrade.
+    /// Events that the file marks as erased are erased, which needs permission for EERASE. The trimmed streams of a
+    /// dump need permission for ETRIM. Both enable a feature flag, which rules out a downgrade.
+    ///
+    /// The whole input is checked before anything is stored. For that, stdin is copied to a temporary file.
     ///
     /// Events that are already stored are skipped, so you can resume an interrupted import by running it again.
     ///
-    /// Exit codes: 0 all events are stored, 2 invalid command line, 3 some or all events are not stored, stored events still
+    /// Exit codes: 0 all events are stored, 2 invalid command line, 3 some or all events are not stored in order, stored events still
     /// have to be erased, or --dry-run found errors.
     #[command(after_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
+use sierradb_protocol::{Syntax, quote_word};
 
 use crate::cli::flags::Flags;
 
@@ -24,7 +25,10 @@ pub fn parse_flags(words: &[OsString]) -> Result<Flags, clap::Error> {
             let port = flag_value("-p", words).unwrap_or_else(|| DEFAULT_PORT.to_owned());
             let flag = client_subcommand(words)
                 .map_or("--client-address".to_owned(), |tool| format!("{tool} --server"));
-            let text = format!("-h takes no value; try 'sierradb {flag} {host}:{port}'");
+            let text = format!(
+                "-h takes no value; try `sierradb {flag} {}`",
+                quote_word(format!("{host}:{port}"), Syntax::Shell)
+            );
             return Flags::command().error(ErrorKind::UnknownArgument, text);
         }
         if let Some(hint) = hint_for_error(&error, words) {
@@ -51,14 +55,15 @@ fn hint_for_error(error: &clap::Error, words: &[OsString]) -> Option<String> {
             _ if !flag.starts_with('-') && flag.contains(':') => flag.to_owned(),
             _ => return None,
         };
-        return Some(format!("try 'sierradb {tool} --server {server}'"));
+        return Some(format!(
+            "try `sierradb {tool} --server {}`",
+            quote_word(server, Syntax::Shell)
+        ));
     }
-    let serve = match flag {
-        "-p" | "--port" => format!("--client-address 127.0.0.1:{}", value(DEFAULT_PORT)),
-        _ if is_address => format!("--client-address {}", with_default_port(value("127.0.0.1"))),
-        "--data" | "--data-dir" | "--datadir" | "--db" | "--path" => {
-            format!("--dir {}", value("./data"))
-        }
+    let (flag, value) = match flag {
+        "-p" | "--port" => ("--client-address", format!("127.0.0.1:{}", value(DEFAULT_PORT))),
+        _ if is_address => ("--client-address", with_default_port(value("127.0.0.1"))),
+        "--data" | "--data-dir" | "--datadir" | "--db" | "--path" => ("--dir", value("./data")),
         "--auth" | "--password" | "--requirepass" => {
             return Some(
                 "set the server's password with the environment variable SIERRA_AUTH_PASSWORD, or with auth.password in \
@@ -67,11 +72,11 @@ fn hint_for_error(error: &clap::Error, words: &[OsString]) -> Option<String> {
             );
         }
         path if error.kind() == ErrorKind::InvalidSubcommand && path.contains(['/', '.', '~']) => {
-            format!("--dir {path}")
+            ("--dir", path.to_owned())
         }
         _ => return None,
     };
-    Some(format!("to run the server, try 'sierradb {serve}'"))
+    Some(format!("to run the server, try `sierradb {flag} {}`", quote_word(value, Syntax::Shell)))
 }
 
 /// Returns the name of the subcommand in `words`, if it connects to a server.
@@ -115,8 +120,8 @@ mod tests {
             ("sierradb --port=9091", "sierradb --client-address 127.0.0.1:9091"),
             ("sierradb -p 9091", "sierradb --client-address 127.0.0.1:9091"),
             ("sierradb --bind 127.0.0.1 --dir x", "sierradb --client-address 127.0.0.1:9090"),
-            ("sierradb --bind 127.0.0.1:7 --dir x", "sierradb --client-address 127.0.0.1:7'"),
-            ("sierradb bench --address 10.0.0.5:7", "sierradb bench --server 10.0.0.5:7'"),
+            ("sierradb --bind 127.0.0.1:7 --dir x", "sierradb --client-address 127.0.0.1:7`"),
+            ("sierradb bench --address 10.0.0.5:7", "sierradb bench --server 10.0.0.5:7`"),
             ("sierradb ping --port 9091", "sierradb ping --server 127.0.0.1:9091"),
             ("sierradb --data-dir ./x", "sierradb --dir ./x"),
             ("sierradb --requirepass secret", "SIERRA_AUTH_PASSWORD"),

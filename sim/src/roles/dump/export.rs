@@ -38,7 +38,13 @@ pub(super) async fn run(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
     let prefix = Vec::from_iter(rng.chance(1, 5).then(|| format!("k{}", rng.below(3))));
     let what = format!("dump (ordered {ordered}, after {after:?}, trimmed {trimmed}, {prefix:?})");
     env.set_activity(&what);
-    let filter = DumpFilter { prefix, ordered, after, trimmed, ..DumpFilter::default() };
+    let filter = DumpFilter {
+        prefix,
+        unordered: !ordered,
+        after,
+        no_trims: !trimmed,
+        ..DumpFilter::default()
+    };
     let (floors, removals) = (env.observed_ends(), env.ctx.world.acknowledged_removals());
     let dump = Dump { env, filter, floors, removals };
     let run = process::run(env, "", 0..8, rng, async |io, server, output| {
@@ -69,14 +75,27 @@ impl Dump<'_> {
         let mut lines =
             run.out.lines().map(|it| serde_json::from_str::<Json>(it).unwrap_or_default());
         if run.code != Some(0) {
-            let has_new_trims = self.filter.trimmed && log.removals.counts() != self.removals;
+            let has_new_trims = self.filter.has_trims() && log.removals.counts() != self.removals;
             require(run.may_fail || run.is_overdue || has_new_trims, "dump", "failed", detail)?;
             let is_marked =
                 lines.next_back().map_or(run.code.is_none(), |it| it.get("stream_id").is_none());
-            return require(is_marked, "dump", "looks-complete", detail);
+            return require(
+                is_marked && !run.out.contains(r#""dump_end":true"#),
+                "dump",
+                "looks-complete",
+                detail,
+            );
         }
         let (mut events, mut trims) = (Vec::new(), BTreeMap::new());
-        for line in lines {
+        let count = run.out.lines().count() as u64;
+        for (number, line) in (1..).zip(lines) {
+            let marks = (
+                line.get("dump_line").and_then(Json::as_u64),
+                line.get("dump_end").and_then(Json::as_bool),
+            );
+            require(marks == (Some(number), Some(number == count)), "dump", "marks", || {
+                line.to_string()
+            })?;
             if let Some(before) = line.get("trimmed_before").and_then(Json::as_u64) {
                 trims.insert((id_of(&line, "partition_key"), bytes_of(&line, "stream_id")), before);
                 continue;
@@ -87,7 +106,8 @@ impl Dump<'_> {
             log.removals.window_since(&self.removals).check(&event)?;
             events.push(event);
         }
-        let key = |it: &SeenEvent| (self.filter.ordered.then(|| position(&log, it)), it.position());
+        let key =
+            |it: &SeenEvent| (self.filter.is_ordered().then(|| position(&log, it)), it.position());
         require(events.is_sorted_by(|a, b| key(a) < key(b)), "dump", "order", || {
             format!("{:?}", Vec::from_iter(events.iter().map(SeenEvent::position)))
         })?;
@@ -105,10 +125,11 @@ impl Dump<'_> {
         events: &[SeenEvent],
         trims: &BTreeMap<(Option<u128>, Vec<u8>), u64>,
     ) -> CheckResult {
-        let DumpFilter { prefix, ordered, after, trimmed, .. } = &self.filter;
+        let DumpFilter { prefix, after, .. } = &self.filter;
+        let (ordered, trimmed) = (self.filter.is_ordered(), self.filter.has_trims());
         let ledger = self.env.ctx.world.ledger.borrow();
         let printed: BTreeSet<_> = events.iter().map(|it| it.id).collect();
-        let last = events.last().filter(|_| *ordered).map(|it| position(log, it));
+        let last = events.last().filter(|_| ordered).map(|it| position(log, it));
         for (partition, floor) in (0..).zip(&self.floors) {
             // The dump must reach the end of the last transaction that it has begun.
             let end = events.iter().rfind(|it| it.partition == partition).map_or(0, |it| {

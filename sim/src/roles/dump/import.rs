@@ -1,5 +1,5 @@
 //! Runs `import`. However it ends, each stream must have the file's first events for it, in order. With exit code 0, it
-//! must have all, and an ordered file with versions must have kept its order unless a run has warned. The ledger knows
+//! must have all, and an ordered file must have kept its order unless a run has failed for that reason. The ledger knows
 //! the transactions, so the usual checkers find those that are doubled, split or changed.
 
 use std::collections::BTreeMap;
@@ -23,6 +23,9 @@ pub(super) struct InputFile {
     renumber: bool,
     /// Whether the append times must follow the file.
     keeps_order: bool,
+    /// Whether a run has failed to keep the order, so that the next one gives it up.
+    unordered: bool,
+    is_repeated: bool,
 }
 
 /// Imports `unfinished` or a new file. Returns the file if the import must be repeated.
@@ -36,18 +39,23 @@ pub(super) async fn run(
     env.set_activity("import");
     input.ops.iter().for_each(|op| world.ledger.borrow_mut().begin_attempt(*op));
     let run = process::run(env, &input.text, 0..input.keys, rng, async |io, server, output| {
-        let (file, renumber) = (INPUT.to_owned(), input.renumber);
-        let args =
-            ImportArgs { file, source: None, renumber, rekey: false, dry_run: false, server };
+        let (file, renumber, unordered) = (INPUT.to_owned(), input.renumber, input.unordered);
+        let args = ImportArgs { file, renumber, unordered, server, ..ImportArgs::default() };
         run_import_on(io, &args, output).await
     });
     let (run, boot) = (run.await?, world.disks.boot_count());
     input.ops.iter().for_each(|op| world.ledger.borrow_mut().record_unknown(*op, boot));
-    input.keeps_order &=
-        run.as_ref().is_some_and(|it| !it.err.contains("ordered reads may differ"));
-    let Some(run) = run else { return Ok(Some(input)) };
+    let Some(run) = run else {
+        return Ok(Some(InputFile { keeps_order: false, is_repeated: true, ..input }));
+    };
     input.check(env, &run)?;
+    input.unordered |= has_lost_order(&run);
+    (input.keeps_order, input.is_repeated) = (input.keeps_order && !input.unordered, true);
     Ok((run.code != Some(0)).then_some(input))
+}
+
+fn has_lost_order(run: &ToolRun) -> bool {
+    run.err.contains("continue with --unordered")
 }
 
 impl InputFile {
@@ -56,8 +64,15 @@ impl InputFile {
         let (world, keys, tag) = (&env.ctx.world, pick(rng, &[1, 2, 4]), rng.next_u64() >> 1);
         let (has_versions, renumber) = pick(rng, &[(true, false), (true, true), (false, false)]);
         let (is_ordered, mut versions) = (rng.chance(1, 2), BTreeMap::new());
-        let keeps_order = is_ordered && has_versions && !renumber;
-        let mut file = Self { text: String::new(), ops: Vec::new(), keys, renumber, keeps_order };
+        let mut file = Self {
+            text: String::new(),
+            ops: Vec::new(),
+            keys,
+            renumber,
+            keeps_order: is_ordered,
+            unordered: false,
+            is_repeated: false,
+        };
         for _ in 0..rng.between(2, 14) {
             let key = u32::try_from(rng.below(keys.into())).unwrap_or(0);
             let (home, transaction) = (world.keyspace.key_at(key), rng.next_u64());
@@ -118,7 +133,13 @@ impl InputFile {
         let is_sorted = streams.values().all(|it| it.is_sorted_by_key(|it| it.unwrap_or(u64::MAX)));
         require(is_sorted, "import", "order", detail)?;
         if run.code != Some(0) {
-            return require(may_fail, "import", "failed", detail);
+            // The fault that has left a gap can have hit an earlier run.
+            return require(
+                may_fail || self.is_repeated && has_lost_order(run),
+                "import",
+                "failed",
+                detail,
+            );
         }
         env.ctx.count("dump: imports");
         require(!self.keeps_order || times.is_sorted(), "import", "global-order", || {

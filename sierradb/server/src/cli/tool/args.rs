@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use sierradb_protocol::Position;
+use sierradb_protocol::{Position, Syntax, quote_word};
 
 use crate::base::config::{
     self, ConfigError, LoadedSettings, Origin, Value, environment, spelling,
@@ -25,12 +25,9 @@ impl ServerArgs {
             ("cert", path(&self.cert)),
             ("key", path(&self.key)),
         ];
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/.:-_".contains(it);
-        let quoted = |value: String| match value.chars().all(is_plain) {
-            true => value,
-            false => format!("'{}'", value.replace('\'', r"'\''")),
-        };
-        let given = flags.into_iter().filter_map(|(name, value)| Some((name, quoted(value?))));
+        let given = flags
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, quote_word(value?, Syntax::Shell))));
         given.map(|(name, value)| format!(" --{name} {value}")).collect()
     }
 
@@ -159,18 +156,24 @@ pub struct DumpFilter {
     /// Print only events before this time, in the same format as --since
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
-    /// Skip unreadable events and list them on stderr, instead of failing
+    /// Skip unreadable events and list them on stderr, instead of failing. The dump is then unordered, and has no trims
     #[arg(long)]
     pub skip_damaged: bool,
-    /// Print the events of all partitions in the order of EALL ORDERED, and mark them so that an import keeps this order.
-    /// The last line on stderr has the position for --after
-    #[arg(long, conflicts_with_all = ["segment", "skip_damaged"])]
+    /// Print one partition after another, instead of all events in the order of EALL ORDERED. An import then gives them
+    /// another order
+    #[arg(long, conflicts_with_all = ["segment", "ordered"])]
+    pub unordered: bool,
+    /// The default
+    #[arg(long, hide = true, conflicts_with_all = ["segment", "skip_damaged"])]
     pub ordered: bool,
-    /// With --ordered, print only the events after this position, such as the last position of an earlier dump
-    #[arg(long, value_name = "POSITION", value_parser = parse_position, requires = "ordered")]
-    #[arg(conflicts_with_all = ["segment", "skip_damaged", "stream", "partition_key", "partition", "trimmed"])]
+    /// Print only the events after this position, such as the one in the last line that an earlier dump wrote to stderr
+    #[arg(long, value_name = "POSITION", value_parser = parse_position)]
+    #[arg(conflicts_with_all = ["segment", "skip_damaged", "unordered", "stream", "partition_key", "partition", "trimmed"])]
     pub after: Option<Position>,
-    /// Also print a line for each stream with trimmed events, so that an import keeps its versions and its trim
+    /// Print only events, without the line for each trimmed stream that lets an import keep its versions
+    #[arg(long, conflicts_with_all = ["segment", "trimmed"])]
+    pub no_trims: bool,
+    /// Print the line for a trimmed stream also with --stream
     #[arg(long, conflicts_with_all = ["segment", "skip_damaged", "name", "tag", "since", "until"])]
     pub trimmed: bool,
 }
@@ -181,13 +184,13 @@ fn parse_position(text: &str) -> Result<Position, &'static str> {
 }
 
 /// Arguments of `import`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ImportArgs {
     /// File of JSON objects, one per line or in an array, optionally compressed with gzip or zstd; - reads stdin
     #[arg(value_name = "FILE")]
     pub file: String,
-    /// Name of the input, used to derive ids for events without event_id. An event with the same source name, line number and
-    /// text is stored only once [default: the text of the first event in the file]
+    /// Name of the input, from which events without event_id get their ids. Each line of a name is stored only once. Such
+    /// events need this flag unless the database is empty [default: the name of the file, or stdin]
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
     /// Ignore stream_version and append each event at the end of its stream, in the order of the file. Use this if the file has
@@ -198,6 +201,15 @@ pub struct ImportArgs {
     /// kept, unless the server's rule is single. A transaction whose events would get different keys is an error
     #[arg(long)]
     pub rekey: bool,
+    /// Keep partition keys that follow from another key rule. Use this if your applications name these keys themselves
+    #[arg(long, conflicts_with = "rekey")]
+    pub keep_keys: bool,
+    /// Accept a dump that lacks lines because you have filtered or split it, and an empty input
+    #[arg(long)]
+    pub partial: bool,
+    /// Keep only the order within each partition, even if the file is ordered. This is much faster in a cluster, or with --renumber
+    #[arg(long)]
+    pub unordered: bool,
     /// Store nothing, and list all lines that are invalid or that conflict with other lines or with the database
     #[arg(long)]
     pub dry_run: bool,

@@ -21,7 +21,7 @@ use sierradb::backup::{
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::{Io, Shutdown};
-use sierradb_protocol::{KeyRule, Position};
+use sierradb_protocol::{KeyRule, Position, Syntax, quote_word};
 
 use self::progress::ProgressDisplay;
 use self::remote::RemoteSource;
@@ -278,7 +278,7 @@ pub async fn run_restore_on(
         Err(error @ BackupError::Damaged { .. }) if args.at.is_some() && !has_begun => {
             let advice = format!(
                 "`sierradb backup {} --check` says which moments can still be restored.",
-                args.target.display()
+                quote_word(args.target.as_os_str().as_encoded_bytes(), Syntax::Shell)
             );
             report_error(console, &error, &advice)
         }
@@ -288,7 +288,7 @@ pub async fn run_restore_on(
             let advice = format!(
                 "`sierradb backup {} --check` lists the snapshots that are still good; restore one of them with --until. Or add \
                  --accept-hole to keep all readable events.",
-                args.target.display()
+                quote_word(args.target.as_os_str().as_encoded_bytes(), Syntax::Shell)
             );
             report_error(console, &error, &advice)
         }

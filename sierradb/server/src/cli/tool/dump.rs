@@ -4,8 +4,8 @@
 //! for example because it is an older release or has found corruption, `dump` fetches that page unfiltered and filters
 //! it locally.
 //!
-//! With `--trimmed`, the output starts with one line per trimmed stream. At the end, `dump` fetches the trims again and
-//! fails if they have changed, because the dumped streams could then have gaps. `coverage` notices a change that was undone.
+//! A dump of whole streams starts with one line per trimmed stream. At the end, `coverage` checks that all other versions
+//! were printed, because a concurrent trim can leave gaps.
 
 mod coverage;
 mod ordered;
@@ -19,6 +19,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use sierradb::Feature;
 use sierradb_io::{Io, site};
 use sierradb_protocol::command::{
     AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
@@ -29,7 +30,7 @@ use sierradb_protocol::reply::{
 };
 use sierradb_protocol::{
     Command, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Position,
-    Range, RangeEnd, RangeStart, Selector, StreamId,
+    Range, RangeEnd, RangeStart, Selector, StreamId, escape_controls,
 };
 
 use uuid::Uuid;
@@ -38,12 +39,14 @@ use crate::base::event_view::view_received;
 use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED};
 use crate::cli::tool::dump::coverage::Coverage;
 use crate::cli::tool::dump::printer::Printer;
+use crate::cli::tool::dump::trims::{StreamLister, format_trim_line};
+use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::stdio::{Stdio, ToolOutput, fail, print_above_bar};
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::data::resp_client::{RespClient, RespError};
 use crate::serve::pubsub::json;
 
-pub(super) use printer::FAILURE_FIELD;
+pub(super) use printer::{END_FIELD, FAILURE_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
 
 const PAGE_EVENTS: u64 = 500;
 
@@ -79,9 +82,11 @@ enum DumpError {
     #[error("the server sent an unexpected reply to a read: {0}")]
     Reply(#[from] ReplyError),
     #[error(
-        "the dump is not usable, because events were trimmed or restored while it ran; delete the retention rules, and dump again. If nothing was trimmed, a stream has a gap from a restore: dump without --trimmed, and import with --renumber"
+        "the dump is no exact copy, because events were trimmed or restored while it ran; delete the retention rules and dump again, or add --no-trims to get the events that are left. If nothing was trimmed, a stream has a gap from a restore: dump with --no-trims, and import with --renumber"
     )]
     TrimsChanged,
+    #[error("{0}; grant that permission, or add {1}")]
+    NotPermitted(RespError, &'static str),
     #[error("failed to write to stdout: {0}")]
     Out(#[from] std::io::Error),
 }
@@ -129,7 +134,7 @@ async fn run(
         Err(error) => {
             // If this line cannot be written either, the output ends with an unclosed one.
             out.fail(&error.to_string()).ok();
-            fail(console, error)
+            fail(console, escape_controls(&error.to_string()))
         }
     }
 }
@@ -142,35 +147,51 @@ async fn dump(
     console: &dyn ToolOutput,
     out: &mut Printer<'_>,
 ) -> Result<u64, DumpError> {
+    if let Some(prefix) = filter.prefix.iter().find(|it| it.ends_with('*')) {
+        return Err(DumpError::Argument(warnings::explain_wildcard("prefix", prefix)));
+    }
     let selector = filter.selector()?;
     let bar = new_progress_bar(console, 0, "events");
-    warnings::wildcard_warnings(filter)
-        .iter()
-        .for_each(|warning| print_above_bar(console, &bar, warning));
     let only = selected_source(filter)?;
-    let peer = RespClient::connect(io, server).await?;
+    let mut peer = RespClient::connect(io, server).await?;
+    let info = ServerInfo::fetch(&mut peer).await?;
+    out.key_rule = info.field("key_rule").ok().flatten().map(str::to_owned);
+    let mut remarks = Vec::new();
+    if only.is_none() && selector.is_empty() && filter.has_whole_streams() {
+        remarks.extend(warnings::left_out_note(&mut peer, &info).await?);
+    }
     let mut reader = Dumper {
         io,
         console,
         page_events: io.knob(site!("dump.page_events"), PAGE_EVENTS, 16),
         peer,
+        info,
         filter,
         selector,
         bar,
         out,
         skipped: 0,
         has_trimmed: false,
-        remarks: Vec::new(),
+        remarks,
         last_position: None,
         coverage: None,
     };
-    if filter.trimmed {
+    if filter.has_trims() {
         reader.read_with_trims(only.as_ref()).await?;
     } else {
         reader.read_all(only.as_ref()).await?;
     }
+    for wildcard in warnings::wildcards(filter) {
+        if reader.out.is_empty() && filter.after.is_none() {
+            return Err(DumpError::Argument(format!("no event matches: {wildcard}")));
+        }
+        reader.remarks.push(format!("warning: {wildcard}"));
+    }
+    if reader.skipped > 0 {
+        reader.out.mark_gap();
+    }
     reader.out.finish()?;
-    if reader.has_trimmed && !filter.trimmed {
+    if reader.has_trimmed && !filter.has_trims() {
         reader.remarks.push(warnings::trimmed_warning(filter));
     }
     reader.remarks.extend(reader.last_position.map(|it| format!("last position: {it}")));
@@ -197,12 +218,20 @@ async fn list_sources(
     for (source, end) in sources.into_iter().zip(ends) {
         match (read_position(&end)?, &source) {
             (Some(last), _) => parts.push(BoundedSource { source, last }),
+            (None, Source::Stream(id, _)) if id.as_str().contains('*') => {
+                return Err(DumpError::Argument(warnings::explain_wildcard("stream", id.as_str())));
+            }
             (None, Source::Stream(id, None)) => {
                 return Err(DumpError::Argument(format!(
                     "stream {id} has no events; if it was appended with a partition key, specify that key with --partition-key"
                 )));
             }
-            (None, _) => {}
+            (None, Source::Stream(id, Some(key))) => {
+                return Err(DumpError::Argument(format!(
+                    "stream {id} has no events with the partition key {key}; ESTREAMS lists the streams with their keys"
+                )));
+            }
+            (None, Source::Partition(_)) => {}
         }
     }
     Ok(parts)
@@ -214,6 +243,7 @@ struct Dumper<'a, 'o> {
     console: &'a dyn ToolOutput,
     page_events: u64,
     peer: RespClient,
+    info: ServerInfo,
     filter: &'a DumpFilter,
     selector: Selector,
     bar: ProgressBar,
@@ -224,31 +254,47 @@ struct Dumper<'a, 'o> {
     remarks: Vec<String>,
     /// The position at which `--after` continues an ordered dump.
     last_position: Option<Position>,
-    /// Set with `--trimmed`.
+    /// Set if the dump has trims.
     coverage: Option<Coverage>,
 }
 
 impl Dumper<'_, '_> {
     async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
-        let print = |line: &str| self.out.print(line, None);
-        let printed =
-            trims::list(&mut self.peer, only, &self.selector.prefixes, None, print).await?;
+        let (mut coverage, prefixes) = (Coverage::default(), self.selector.prefixes.clone());
+        let is_possible = |info: &ServerInfo| info.has_feature(Feature::Trim) != Some(false);
+        // Listing streams scans the whole log, so skip it if nothing was ever trimmed.
+        if is_possible(&self.info) {
+            let mut streams = StreamLister::new(only, &prefixes);
+            while let Some(page) = streams.next_page(&mut self.peer).await? {
+                for (stream, first_version) in page.into_iter().filter(|(_, first)| *first > 0) {
+                    coverage.add_trimmed(&stream, first_version);
+                    self.out.print(format_trim_line(&stream, first_version), None)?;
+                }
+            }
+        }
+        self.coverage = Some(coverage);
         self.read_all(only).await?;
-        let (prefixes, coverage) = (&self.selector.prefixes, self.coverage.take());
-        let current = trims::list(&mut self.peer, only, prefixes, coverage, |_| Ok(())).await?;
-        if current == printed { Ok(()) } else { Err(DumpError::TrimsChanged) }
+        let mut coverage = self.coverage.take().unwrap_or_default();
+        if !is_possible(&ServerInfo::fetch(&mut self.peer).await?) {
+            return Ok(());
+        }
+        let mut streams = StreamLister::new(only, &prefixes);
+        while let Some(page) = streams.next_page(&mut self.peer).await? {
+            for (stream, _) in page {
+                coverage.subtract_expected(&mut self.peer, &stream).await?;
+            }
+        }
+        if coverage.is_exact() { Ok(()) } else { Err(DumpError::TrimsChanged) }
     }
 
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
         let parts = list_sources(&mut self.peer, only).await?;
-        self.coverage = self.filter.trimmed.then(|| Coverage::new(&parts, self.peer.partitions));
-        self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
-        if let Some(Source::Stream(id, Some(key))) = only.filter(|_| parts.is_empty()) {
-            self.remarks
-                .push(format!("warning: stream {id} has no events with the partition key {key}"));
+        if let Some(coverage) = &mut self.coverage {
+            coverage.set_ends(&parts, self.peer.partitions);
         }
+        self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
         // A single stream or partition is already in order.
-        if self.filter.ordered && only.is_none() {
+        if self.filter.is_ordered() && only.is_none() {
             return self.read_ordered(&parts).await;
         }
         self.read_sources(&parts).await
@@ -291,10 +337,10 @@ impl Dumper<'_, '_> {
     fn print(&mut self, event: &TaggedEvent) -> std::io::Result<()> {
         if self.filter.is_in_time_range(event) && self.matches_filter(event) {
             let mut line = json::encode_event(view_received(event), None);
-            if self.filter.ordered {
+            if self.filter.is_ordered() {
                 line.boolean("ordered", true);
             }
-            self.out.print(&line.finish(), Some(event.transaction_id))?;
+            self.out.print(line, Some(event.transaction_id))?;
             if let Some(coverage) = &mut self.coverage {
                 coverage.add_printed(event);
             }
@@ -421,6 +467,22 @@ fn selected_source(filter: &DumpFilter) -> Result<Option<Source>, DumpError> {
 }
 
 impl DumpFilter {
+    /// Returns whether the events are printed in the order of `EALL ORDERED`, which cannot pass corruption.
+    pub fn is_ordered(&self) -> bool {
+        !self.unordered && !self.skip_damaged
+    }
+
+    /// Returns whether the dump has a line for each trimmed stream. By default, the dump of one stream has none, so that
+    /// successive archives of it can be imported into one database.
+    pub fn has_trims(&self) -> bool {
+        self.trimmed || self.has_whole_streams() && self.stream.is_none() && !self.no_trims
+    }
+
+    fn has_whole_streams(&self) -> bool {
+        let has_bounds = self.since.is_some() || self.until.is_some() || self.after.is_some();
+        self.name.is_empty() && self.tag.is_empty() && !has_bounds && !self.skip_damaged
+    }
+
     fn selector(&self) -> Result<Selector, DumpError> {
         let values = |flag: &[String]| flag.iter().cloned().map(Bytes::from).collect();
         let mut selector = Selector::new();

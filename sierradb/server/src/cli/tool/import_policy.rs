@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use sierradb_protocol::command::{AnyCommand, AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
 use sierradb_protocol::reply::{Appended, MultiAppended, ReplyError, TaggedEvent};
-use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Value};
+use sierradb_protocol::{
+    Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Syntax, Value, quote_word,
+};
 use uuid::Uuid;
 
 use crate::cli::tool::import::{Append, EventLine, LineKind};
@@ -73,8 +75,7 @@ pub(super) enum RetryDecision {
     /// Retry without a pause, because the next attempt uses freshly fetched stream versions.
     AtOnce(Option<RespError>),
     Later(RespError),
-    /// The stream is not at the version that the append expects. The stream's earlier events may come later in the
-    /// file.
+    /// The stream is not at the version that the append expects.
     Misplaced {
         line: u64,
         cause: String,
@@ -215,6 +216,11 @@ impl VersionPolicy {
                      send EERASE {} PARTITION_KEY {}",
                     event.event_id, event.partition_key
                 ),
+                _ if line.has_derived_id => format!(
+                    "an earlier import with this --source name has stored a different {field} for this line. Lines may only \
+                     be added at the end of a file. Another name stores every line again, so use it only for a file with \
+                     none of the stored lines"
+                ),
                 _ => format!(
                     "an event with the same event_id but a different {field} is already stored"
                 ),
@@ -289,10 +295,17 @@ pub(super) fn explain_wrongver(append: &Append, extents: &VersionRanges) -> Stri
 /// Explains why `line` cannot be stored at `version` in a stream that has the versions `visible`.
 pub(super) fn explain_version(line: &EventLine, version: u64, visible: &Range<u64>) -> String {
     let (stream, next) = (line.event.stream_id.as_str(), visible.end);
+    if line.input_key != line.partition_key && version < next {
+        return format!(
+            "--rekey would merge the stream with the partition key {} into the stored one with {}; give it another stream_id",
+            line.input_key, line.partition_key
+        );
+    }
     if let LineKind::Trimmed { before } = line.kind {
         return format!(
             "the file marks the first events of this stream as trimmed, but the database has visible events there; if they \
-             should be trimmed here too, send ETRIM '{stream}' BEFORE {} PARTITION_KEY {}",
+             should be trimmed here too, send ETRIM {} BEFORE {} PARTITION_KEY {}",
+            quote_word(stream, Syntax::Redis),
             before.min(next),
             line.partition_key
         );
@@ -302,14 +315,23 @@ pub(super) fn explain_version(line: &EventLine, version: u64, visible: &Range<u6
          database"
             .to_owned()
     } else if version < next {
-        "the stream already has other events; use --renumber to append at its end".to_owned()
-    } else if version == 1 && line.position.is_none() {
-        "the file's stream versions begin at 1, but SierraDB's begin at 0; subtract 1 from stream_version, or use --renumber"
+        "the stream already has other events; if the line belongs after them, use --renumber"
+            .to_owned()
+    } else {
+        explain_gap(version, next, line.position.is_some())
+    }
+}
+
+/// Explains why a line has `version` although the next version of its stream is the lower `next`.
+pub(super) fn explain_gap(version: u64, next: u64, is_dumped: bool) -> String {
+    if version == 1 && !is_dumped {
+        "the file's stream versions begin at 1, but SierraDB's begin at 0; subtract 1 from stream_version, or use --renumber. If \
+         version 0 is further down, sort the file by version"
             .to_owned()
     } else {
         format!(
             "version {next} of the stream does not come before this line. If it is further down, sort the file by version. If \
-             it is trimmed, make a full dump with --trimmed. Otherwise, --renumber gives the events lower versions"
+             it is trimmed, dump whole streams with their trims. Otherwise, --renumber gives the events lower versions"
         )
     }
 }
@@ -380,12 +402,14 @@ mod tests {
     use sierradb_protocol::EventName;
 
     use super::*;
+    use crate::cli::tool::import::DumpMarks;
 
     fn append(version: Option<u64>) -> Append {
         let (stream, name) = (StreamId::new("s").unwrap(), EventName::new("E").unwrap());
         let line = EventLine {
             number: 1,
             partition_key: Uuid::nil(),
+            input_key: Uuid::nil(),
             transaction_id: None,
             version,
             has_derived_id: false,
@@ -394,6 +418,7 @@ mod tests {
             kind: LineKind::Event,
             is_ordered: false,
             position: None,
+            marks: DumpMarks::default(),
         };
         Append { lines: vec![line], bytes: 0 }
     }

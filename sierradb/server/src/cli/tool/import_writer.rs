@@ -10,7 +10,8 @@
 //!
 //! The server guarantees the order of two appends to different partitions only if the first was acknowledged before the
 //! second began. So an append that the file marks as ordered waits until no append to another partition is in flight,
-//! except in the first round on a single server, which uses `CLIENT ORDERED`.
+//! except in the first round on a single server, which uses `CLIENT ORDERED`. If a fault lets one overtake another, the
+//! import fails without storing the earlier one, so that a second run fails too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use sierradb_io::{Io, cold_sort_by_key, mutant};
 use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer, Switch};
-use sierradb_protocol::reply::{StreamInfo, read_first_version, read_position};
+use sierradb_protocol::reply::{StreamInfo, TaggedEvent, read_first_version, read_position};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
@@ -41,6 +42,8 @@ const UNREACHABLE_VERSION: ExpectedVersion = ExpectedVersion::Exact(1 << 62);
 pub(super) enum WriteError {
     #[error("line {line}: {cause}")]
     Line { line: u64, cause: String },
+    #[error("the import cannot keep the order of the file")]
+    OrderLost,
     #[error(transparent)]
     Peer(#[from] RespError),
 }
@@ -145,7 +148,7 @@ impl<'a> ImportWriter<'a> {
         mut appends: Vec<Append>,
         tell: &(dyn Fn(&str) + Sync),
     ) -> Result<(), WriteError> {
-        let (mut idle_rounds, mut is_sorted, mut round) = (0, false, Round::First);
+        let (mut idle_rounds, mut round) = (0, Round::First);
         let mut progressed_at = self.io.clock().now();
         while !appends.is_empty() {
             let before = self.stored;
@@ -164,24 +167,12 @@ impl<'a> ImportWriter<'a> {
             if idle_rounds == 0 {
                 progressed_at = self.io.clock().now();
             }
-            let Some((first, failure)) = left.first() else { return Ok(()) };
-            let overtaken =
-                self.ordered_lines.as_ref().is_some_and(|it| first.line_number() < *it.end());
-            self.changes.is_reordered |= overtaken;
+            self.changes.is_reordered |=
+                left.iter().any(|(it, failure)| self.is_overtaken(it, failure));
+            let Some((first, failure)) = left.first() else { break };
             let has_switched = self.switch_open_version(first, failure);
             let error = match self.versions.decide_retry(first, failure) {
                 _ if has_switched => None,
-                // The version mismatch may only mean that the file is not sorted by stream version. Sort the batch's
-                // remaining appends by version, and retry them.
-                RetryDecision::Misplaced { .. }
-                    if !first.is_ordered() && (!is_sorted || idle_rounds == 0) =>
-                {
-                    is_sorted = true;
-                    cold_sort_by_key(&mut left, |(append, _)| {
-                        append.lines.first().and_then(|it| it.version)
-                    });
-                    None
-                }
                 RetryDecision::Misplaced { line, cause } => {
                     let extents = self.version_ranges(first).await;
                     let cause = format!("{cause}; {}", explain_wrongver(first, &extents));
@@ -193,6 +184,10 @@ impl<'a> ImportWriter<'a> {
                 RetryDecision::AtOnce(error) => error.filter(|_| idle_rounds > 1),
                 RetryDecision::Later(error) => Some(error),
             };
+            if self.changes.is_reordered {
+                error.iter().for_each(|error| tell(&error.to_string()));
+                break;
+            }
             if let Some(error) = error {
                 let idle = self.io.clock().now().since(progressed_at);
                 if error.is_timeout() || idle >= REPLY_TIMEOUT {
@@ -205,7 +200,15 @@ impl<'a> ImportWriter<'a> {
             }
             appends = left.into_iter().map(|(append, _)| append).collect();
         }
-        Ok(())
+        if self.changes.is_reordered { Err(WriteError::OrderLost) } else { Ok(()) }
+    }
+
+    /// Returns whether a later line is stored than the ordered `append`, which has failed.
+    fn is_overtaken(&self, append: &Append, failure: &AppendFailure) -> bool {
+        // The rest of a partly stored append has yet to be looked up.
+        append.is_ordered()
+            && !matches!(failure, AppendFailure::Partial)
+            && self.ordered_lines.as_ref().is_some_and(|it| append.line_number() < *it.end())
     }
 
     /// Returns true if `failure` has changed what events without a version expect, which happens at most twice.
@@ -257,19 +260,19 @@ impl<'a> ImportWriter<'a> {
         let may_have_gap =
             round == Round::AfterFault || (round == Round::First && self.ordered_lines.is_none());
         if may_have_gap
-            && !self.changes.is_reordered
-            && let Some(warning) = find_gap(&mut peer, appends, self.versions, &streams).await?
+            && let Some(gap) = find_gap(&mut peer, appends, self.versions, &streams).await?
         {
-            tell(&warning);
+            tell(&gap);
             self.changes.is_reordered = true;
+            return Ok(());
         }
         let mut is_ordered_mode = self.may_use_ordered_mode
             && round == Round::First
-            && !self.expects_duplicates
             && suit_ordered_mode(appends, self.versions, &streams, peer.partitions);
         if is_ordered_mode {
             is_ordered_mode = switch_ordered_mode(&mut peer, Switch::On, tell).await?;
             self.may_use_ordered_mode = is_ordered_mode;
+            self.expects_duplicates = false;
         }
         self.send_appends(&mut peer, appends, failures, streams, is_ordered_mode).await?;
         if is_ordered_mode {
@@ -303,7 +306,8 @@ impl<'a> ImportWriter<'a> {
         let mut held_up = BTreeSet::new();
         let (partitions, versions) = (peer.partitions, self.versions);
         // `writing` is the partition of the last ordered append that may store new events. `has_refusal` is set once
-        // the server refuses an append that is probably not stored yet.
+        // the server refuses an append that is probably not stored yet. An append without versions shares no pipeline,
+        // because another writer can make it fail, and a gap before it could not be found.
         let (mut writing, mut has_refusal) = (None, false);
         loop {
             // Refill the pipeline only once it is half empty, so that requests are written in batches.
@@ -313,6 +317,7 @@ impl<'a> ImportWriter<'a> {
                         let is_free = is_ordered_mode
                             || waiting.is_empty()
                             || writing == append.partition(partitions)
+                                && !versions.has_open_version(append)
                             || versions.has_existing_version(append, &streams);
                         is_free && !has_refusal && held_up.is_empty()
                     };
@@ -325,7 +330,7 @@ impl<'a> ImportWriter<'a> {
                         continue;
                     }
                     if append.is_ordered() && !versions.has_existing_version(append, &streams) {
-                        writing = partition;
+                        writing = partition.filter(|_| !versions.has_open_version(append));
                     }
                     let turn = serial.turn(append);
                     let command = match turn {
@@ -436,7 +441,7 @@ impl<'a> ImportWriter<'a> {
     /// Looks up the events of the failed appends in `left`, and removes the events that are already stored.
     ///
     /// This is needed because the server does not always recognize such an append as a retry: the file may be a dump of
-    /// this same database, or truncating or sorting the file may have split a transaction.
+    /// this same database, or editing the file may have split a transaction.
     async fn drop_stored_events(&mut self, left: &mut Vec<(Append, AppendFailure)>) {
         let is_asked = |(append, failure): &(Append, AppendFailure)| failure.may_be_stored(append);
         let asked = left.iter().filter(|it| is_asked(it));
@@ -477,7 +482,15 @@ impl<'a> ImportWriter<'a> {
             Err(other) => return vec![(append, other)],
         };
         self.expects_duplicates |= failure.is_duplicate_id();
-        self.check_existing_order(&append);
+        // An event that this import has stored, for an earlier line, says nothing about the order.
+        let is_old = |event: TaggedEvent| {
+            self.ends
+                .get(&event.partition_id)
+                .is_none_or(|end| *end >= Some(event.partition_sequence))
+        };
+        if stored.iter().filter_map(|it| TaggedEvent::read(it).ok()).any(is_old) {
+            self.check_existing_order(&append);
+        }
         // `EGET` does not find a trimmed event, so only a duplicate id error shows that it is stored, and that error
         // names just one event per append. So if one event is trimmed, retry each remaining event in its own append.
         let is_split = !append.has_placeholders() && found.contains(&EventPresence::Trimmed);

@@ -31,11 +31,6 @@ impl ServerInfo {
         self.field(name).ok()??.parse().ok()
     }
 
-    /// Returns whether the database is known to have no events. A node counts only those of its own partitions.
-    pub(super) fn is_empty(&self) -> bool {
-        self.number("events") == Some(0) && self.number("held") == self.number("count")
-    }
-
     /// Whether the feature flag is enabled, if that is known.
     pub(super) fn has_feature(&self, feature: Feature) -> Option<bool> {
         let enabled = self.field("features").ok()?.unwrap_or_default();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use indicatif::ProgressBar;
 use sierradb::backup::Report;
 use sierradb_io::Objects;
+use sierradb_protocol::escape_controls;
 
 use crate::cli::output::{EXIT_FAILED, progress_bar, stderr, stdout};
 
@@ -53,7 +54,7 @@ pub(super) fn fail(console: &dyn ToolOutput, error: impl Display) -> std::io::Re
     writeln!(console.stderr(), "error: {error}").map(|()| EXIT_FAILED)
 }
 
-/// Prints a line to stderr, above the bar. A closed stderr is ignored, so that it does not stop the work.
+/// Prints `text` as one line to stderr, above the bar. A closed stderr is ignored, so that it does not stop the work.
 pub(super) fn print_above_bar(console: &dyn ToolOutput, bar: &ProgressBar, text: &str) {
-    bar.suspend(|| writeln!(console.stderr(), "{text}").unwrap_or_default());
+    bar.suspend(|| writeln!(console.stderr(), "{}", escape_controls(text)).unwrap_or_default());
 }

@@ -29,6 +29,7 @@ use crate::kill::raw::{Connection, Reply};
 use crate::kill::removal::holds;
 use crate::kill::rot::crc32c;
 use crate::process::{Process, TestDir, eventually, run, run_at};
+use crate::wire::harness::unmarked;
 
 /// The settings with which release 0.4.0 created its fixtures.
 const SETTINGS: [(&str, &str); 1] = [("SIERRA_SEGMENT_SIZE_BYTES", "131072")];
@@ -58,7 +59,7 @@ fn by_id(lines: &[u8]) -> BTreeMap<String, Value> {
 }
 
 fn dump(addr: SocketAddr) -> BTreeMap<String, Value> {
-    by_id(run_at(addr, "dump").exits(0).stdout.as_bytes())
+    by_id(unmarked(&run_at(addr, "dump --unordered --no-trims").exits(0).stdout).as_bytes())
 }
 
 /// Asserts that the server at `addr` has exactly the events that `release` dumped.
@@ -195,7 +196,8 @@ fn a_search_by_prefix_uses_the_secondary_indexes_of_0_6_0_and_upgrades_them() {
     expected.retain(|_, it| it["stream_id"].as_str().unwrap().starts_with("ord"));
     assert!(expected.len() > 100);
     for _ in 0..2 {
-        let found = run_at(process.addr, "dump --prefix ord").exits(0).stdout;
+        let found =
+            run_at(process.addr, "dump --unordered --no-trims --prefix ord").exits(0).stdout;
         assert!(by_id(found.as_bytes()).keys().eq(expected.keys()));
         eventually("the upgrade", || (version() == 2).then_some(()));
     }

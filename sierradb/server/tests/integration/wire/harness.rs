@@ -142,3 +142,13 @@ pub(crate) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let result = work();
     (result, before.elapsed())
 }
+
+/// Removes the fields that describe a dump rather than its events.
+pub(crate) fn unmarked(dump: &str) -> String {
+    let line = |line: &str| {
+        let marks = [r#","ordered":"#, r#","key_rule":"#, r#","dump_line":"#];
+        let start = marks.iter().filter_map(|mark| line.rfind(mark)).min().unwrap();
+        format!("{}}}\n", &line[..start])
+    };
+    dump.lines().map(line).collect()
+}

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use self::provider::{Action, Provider, SECRET};
 use crate::process::{Outcome, Process, TestDir, command, run_at, until};
 use crate::resp::Fields;
+use crate::wire::harness::unmarked;
 
 /// Runs a tool against the S3 server on `port`, with `variables` in addition to the endpoint and the keys.
 fn run_with(dir: &Path, port: u16, variables: &[(&str, &str)], line: &str) -> Outcome {
@@ -148,7 +149,7 @@ fn restores_all_events(release: &str) {
     ];
     let server = Process::start(dir, &settings);
     let released = String::from_utf8(fixture("events.jsonl.zst")).unwrap();
-    let restored = run_at(server.addr, "dump").exits(0).stdout;
+    let restored = unmarked(&run_at(server.addr, "dump --unordered --no-trims").exits(0).stdout);
     assert!(released.lines().count() > 2_000);
     assert_eq!(restored.lines().count(), released.lines().count());
     restored.lines().zip(released.lines()).for_each(|(found, event)| assert_eq!(found, event));

@@ -1,6 +1,8 @@
 //! End-to-end tests of `sierradb dump` and `sierradb import`.
 
 mod exact;
+mod printing;
+mod refusals;
 
 use std::io::Write;
 use std::path::Path;
@@ -16,7 +18,7 @@ use crate::kill::rot::flip_bit;
 use crate::process::{Outcome, Process, TestDir, command};
 use crate::resp::{Client, Fields, integer, text};
 use crate::simulated::simulate;
-use crate::wire::harness::{TestServer, connected};
+use crate::wire::harness::{TestServer, connected, unmarked};
 
 /// Returns a `Command` that runs the `sierradb` binary with the arguments `words` against `server`.
 pub(crate) fn tool(server: &TestServer, dir: &Path, words: &[&str]) -> Command {
@@ -36,14 +38,8 @@ fn run(mut command: Command, input: impl AsRef<[u8]>) -> Outcome {
     ended(output)
 }
 
-/// Runs `sierradb import` with `input` on stdin, and removes the warning about missing event ids from its stderr.
-pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> Outcome {
-    let is_id_warning = |line: &str| line.contains("gets a hash of its line as its id");
-    without_lines(try_import(server, input, more), is_id_warning)
-}
-
 /// Imports `input` from stdin.
-pub(crate) fn try_import(server: &TestServer, input: &str, more: &[&str]) -> Outcome {
+pub(crate) fn import(server: &TestServer, input: &str, more: &[&str]) -> Outcome {
     let words = [&["import", "-"], more].concat();
     run(tool(server, Path::new("/"), &words), input)
 }
@@ -61,11 +57,8 @@ fn without_lines(outcome: Outcome, is_noise: fn(&str) -> bool) -> Outcome {
 /// Runs `sierradb dump`, asserts that it succeeds without warnings, and returns its stdout.
 pub(crate) fn dump(server: &TestServer, more: &[&str]) -> String {
     let outcome = try_dump(server, more).exits(0);
-    let position = more.contains(&"--ordered").then(|| last_position(&outcome));
-    assert_eq!(
-        outcome.stderr,
-        position.map_or(String::new(), |it| format!("last position: {it}\n"))
-    );
+    let is_usual = |line: &str| line.starts_with("last position: ") || line.starts_with("note: ");
+    assert!(outcome.stderr.lines().all(is_usual), "{}", outcome.stderr);
     outcome.stdout
 }
 
@@ -80,9 +73,10 @@ pub(crate) fn try_dump(server: &TestServer, more: &[&str]) -> Outcome {
     run(tool(server, Path::new("/"), &[&["dump"], more].concat()), "")
 }
 
-/// Parses a dump, and replaces transaction ids with ordinals, because an import assigns new ids.
+/// Parses a dump without its marks, and replaces transaction ids with ordinals, because an import assigns new ids.
 pub(crate) fn history(dump: &str) -> Vec<Json> {
     let mut transactions = Vec::new();
+    let dump = unmarked(dump);
     let lines = dump.lines().map(|line| {
         let mut event: Json = serde_json::from_str(line).unwrap();
         let id = event["transaction_id"].take();
@@ -135,7 +129,7 @@ fn importing_a_dump_reproduces_the_history() {
     assert_eq!(said, "1,201 events are stored: 0 new, 1,201 already present\n");
     let mut sorted: Vec<_> = dumped.lines().collect();
     sorted.sort_by_key(|line| line.find("\"stream_id\":\"order").is_some());
-    let said = import(&new, &sorted.join("\n"), &[]).exits(0).stderr;
+    let said = import(&new, &sorted.join("\n"), &["--partial"]).exits(0).stderr;
     assert_eq!(said, "1,201 events are stored: 0 new, 1,201 already present\n");
     assert_eq!(history(&dump(&new, &[])), history(&dumped));
 }
@@ -160,21 +154,6 @@ fn importing_a_later_dump_after_an_earlier_one_keeps_partition_order() {
 }
 
 #[test]
-fn import_sorts_out_of_order_lines_of_a_small_file_by_stream_version() {
-    let (old, new) = (TestServer::start(), TestServer::start());
-    let mut client = old.resp3();
-    (0..300).for_each(|nth| drop(client.call(&format!("EAPPEND s{} E PAYLOAD {nth}", nth % 2))));
-    let dumped = dump(&old, &[]);
-    let reversed: Vec<_> = dumped.lines().rev().collect();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), reversed.join("\n")).unwrap();
-    let words = ["import", file.path().to_str().unwrap()];
-    let Outcome { code, stderr: said, .. } = run(tool(&new, Path::new("/"), &words), "");
-    assert_eq!((code, said.as_str()), (0, "300 events are stored: 300 new, 0 already present\n"));
-    assert_eq!(payloads(&mut new.resp3(), "s1"), payloads(&mut client, "s1"));
-}
-
-#[test]
 fn import_checks_stream_versions_unless_it_renumbers() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
@@ -182,12 +161,10 @@ fn import_checks_stream_versions_unless_it_renumbers() {
     let dumped = dump(&old, &[]);
     let last = dumped.lines().last().unwrap();
 
-    let said = import(&new, last, &[]).exits(3).stderr;
-    assert!(
-        said.contains("line 1: WRONGVER current stream version is empty but expected 1"),
-        "{said}"
-    );
-    assert!(said.contains("--renumber") && said.contains("0 events are stored"), "{said}");
+    import(&new, last, &["--partial"])
+        .exits(3)
+        .reports("line 1: the next version of stream s is 0")
+        .reports("--renumber");
     assert_eq!(new.resp3().call("ESVER s"), Value::Null);
 
     import(&new, last, &["--renumber"]).exits(0);
@@ -195,47 +172,8 @@ fn import_checks_stream_versions_unless_it_renumbers() {
     import(&new, &dumped, &[])
         .exits(3)
         .reports("line 1: WRONGVER current stream version is 0 but expected empty");
-    import(&new, &dumped, &["--renumber"]).exits(0);
+    import(&new, &dumped, &["--renumber", "--unordered"]).exits(0);
     assert_eq!(payloads(&mut new.resp3(), "s"), ["2", "0", "1"]);
-}
-
-#[test]
-fn import_deduplicates_events_without_ids_by_content_and_position() {
-    let server = TestServer::start();
-    let dir = &TestDir::new();
-    let line = |stream: &str| format!("{{\"stream_id\":\"{stream}\",\"event_name\":\"E\"}}\n");
-    let write = |name: &str, text: &str| {
-        let path = dir.join(name);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, text).unwrap();
-    };
-    write("x/a.jsonl", &[line("x"), line("both"), line("both")].concat());
-    write("y/a.jsonl", &[line("y"), line("both"), line("both")].concat());
-    let import = |file: &str, more: &[&str]| {
-        run(tool(&server, dir, &[&["import", file], more].concat()), "")
-    };
-    let stored = |new, before| {
-        format!("{} events are stored: {new} new, {before} already present\n", new + before)
-    };
-    let mut versions = {
-        let mut client = server.resp3();
-        move || ["x", "y", "both"].map(|stream| client.call(&format!("ESVER {stream}")))
-    };
-    assert_eq!(import("x/a.jsonl", &[]).exits(0).stderr, stored(3, 0));
-    for again in ["./x/a.jsonl", "x/../x/a.jsonl", dir.join("x/a.jsonl").to_str().unwrap()] {
-        let said = import(again, &[]).exits(0).stderr;
-        assert!(said.starts_with(&stored(0, 3)) && said.contains("--source"), "{said}");
-    }
-    assert_eq!(
-        import("y/a.jsonl", &[]).exits(0).stderr,
-        stored(3, 0),
-        "another file with equal lines"
-    );
-    write("x/a.jsonl", &[line("x"), line("both"), line("both"), line("x")].concat());
-    assert!(import("x/a.jsonl", &[]).stderr.starts_with(&stored(1, 3)), "a file that has grown");
-    let integers = [1, 0, 3].map(Value::Integer);
-    assert_eq!(versions(), integers);
-    assert_eq!(import("x/a.jsonl", &["--source", "other"]).exits(0).stderr, stored(4, 0));
 }
 
 #[test]
@@ -263,20 +201,14 @@ fn integer_or(value: &Value) -> usize {
 }
 
 #[test]
-fn import_reports_an_invalid_line_and_resumes_there_when_repeated() {
+fn import_reports_an_invalid_line_before_it_stores_any() {
     let server = TestServer::start();
-    let lines = counted(100, 1, |nth| (0, nth));
-    let broken = lines.replacen("\"payload\":57", "\"data\":57", 1);
-    let said = import(&server, &broken, &[]).exits(3).stderr;
-    assert!(said.contains("line 58: unknown field 'data': did you mean payload?"), "{said}");
-    assert!(said.contains("57 events are stored: 57 new"), "{said}");
-    assert!(
-        import(&server, &lines, &[])
-            .stderr
-            .starts_with("100 events are stored: 43 new, 57 already")
-    );
-    let expected: Vec<_> = (0..100).map(|number: u64| number.to_string()).collect();
-    assert_eq!(payloads(&mut server.resp3(), "s0"), expected);
+    let broken = counted(20_000, 1, |nth| (0, nth)).replacen("\"payload\":19057", "\"data\":1", 1);
+    import(&server, &broken, &[])
+        .exits(3)
+        .reports("line 19058: unknown field 'data': did you mean payload?")
+        .reports("Nothing was imported");
+    assert_eq!(server.resp3().call("ESVER s0"), Value::Null);
 }
 
 #[test]
@@ -306,7 +238,9 @@ fn a_dump_filters_by_time_and_can_skip_corruption() {
             1_729_247_400_000 + nth
         ));
     }
-    let some = dump(&server, &["--since", "2024-10-18T10:30:00.015Z", "--until", "1729247400018"]);
+    let range = ["--unordered", "--since", "2024-10-18T10:30:00.015Z", "--until", "1729247400018"];
+    let some = dump(&server, &range);
+    assert_eq!(history(&dump(&server, &range[1..])), history(&some));
     let versions: Vec<_> =
         history(&some).iter().map(|event| event["stream_version"].clone()).collect();
     assert_eq!(versions, [15, 16, 17]);
@@ -324,6 +258,7 @@ fn a_dump_filters_by_time_and_can_skip_corruption() {
     let rest = try_dump(&server, &["--skip-damaged"]);
     let rest = rest.exits(2).reports("skipped partition 21, sequences 0 to 0: READERR");
     assert_eq!(rest.stdout.lines().count(), 20);
+    import(&TestServer::start(), &rest.stdout, &[]).exits(3).reports("the dump is incomplete");
 }
 
 #[test]
@@ -333,7 +268,9 @@ fn an_import_resumes_after_the_tool_or_the_server_is_killed() {
     dir.write("a.jsonl", &lines);
     let server = Process::start(dir, &[]);
     let address = server.addr.to_string();
-    let import = || command(dir, &["import", "a.jsonl", "--server", &address]).spawn().unwrap();
+    let import = || {
+        command(dir, &["import", "a.jsonl", "--source=a", "--server", &address]).spawn().unwrap()
+    };
     let wait_for = |server: &Process, events| {
         let mut client = server.resp3();
         while integer_or(&client.call("ESVER s0")) < events {}
@@ -388,7 +325,7 @@ fn dump_flags_erased_events_and_importing_a_trimmed_stream_requires_renumber() {
     client.call("EWRITE * EVENT s A PAYLOAD secret EVENT s B PAYLOAD secret");
     let before = dump(&old, &[]);
     client.call("EERASE STREAM s");
-    import(&old, before.lines().next().unwrap(), &[]).exits(0);
+    import(&old, before.lines().next().unwrap(), &["--partial"]).exits(0);
     client.call("ETRIM s BEFORE 1");
     let Outcome { code, stdout: dumped, stderr: said } = try_dump(&old, &["--stream", "s"]);
     assert!(

@@ -3,9 +3,9 @@
 use sierradb_protocol::Value;
 
 use crate::process::Outcome;
-use crate::wire::harness::{TestServer, connected};
+use crate::wire::harness::{TestServer, connected, unmarked};
 use crate::wire::keys::BRACES;
-use crate::wire::transfer::{dump, import, try_dump, try_import};
+use crate::wire::transfer::{dump, import, try_dump};
 
 fn lines(fields: impl IntoIterator<Item = String>) -> String {
     let line = |field| format!("{{\"stream_id\":\"s\",\"event_name\":\"E\",{field}}}\n");
@@ -13,47 +13,29 @@ fn lines(fields: impl IntoIterator<Item = String>) -> String {
 }
 
 #[test]
-fn import_warns_once_if_the_file_lists_events_newest_first() {
-    let server = TestServer::start();
-    let versions = |order: [u8; 3]| lines(order.map(|it| format!("\"stream_version\":{it}")));
-    let said = import(&server, &versions([9, 8, 7]), &["--renumber"]).stderr;
-    assert!(
-        said.starts_with("warning: line 2: stream_version falls from 9 to 8 in stream s"),
-        "{said}"
-    );
-    assert_eq!(said.matches("warning").count(), 1, "{said}");
-    let said = import(&server, &versions([4, 6, 6]), &["--renumber"]).exits(0).stderr;
-    assert!(!said.contains("warning"), "{said}");
-    let said = import(&server, &lines([2, 1].map(|it| format!("\"timestamp\":{it}"))), &[]).stderr;
-    assert!(said.starts_with("warning: line 2: timestamp falls from 2 to 1"), "{said}");
-}
-
-#[test]
-fn import_warns_once_about_event_ids_derived_from_content_hashes() {
-    let server = TestServer::start();
-    let said = try_import(&server, &lines([1, 2].map(|it| format!("\"payload\":{it}"))), &[])
-        .exits(0)
-        .stderr;
-    assert!(said.starts_with("warning: line 1: an event without event_id gets a hash"), "{said}");
-    assert_eq!(said.matches("warning").count(), 1, "{said}");
-    // The derived event id must stay stable: release 0.6.0 gave the first line this id.
-    assert_ne!(server.resp3().call("EGET c3a01147-ecd8-8233-bc2f-a13020e2bb13"), Value::Null);
-    assert!(!try_import(&TestServer::start(), &dump(&server, &[]), &[]).stderr.contains("warning"));
-}
-
-#[test]
-fn import_does_not_suggest_rekey_for_explicit_partition_keys() {
+fn import_keeps_partition_keys_that_applications_have_named() {
     let old = TestServer::start();
     old.resp3().call("EWRITE * KEY Bank EVENT events:{Bank}:7 Opened");
-    for flags in [&[][..], &["--rekey"]] {
-        let new = TestServer::start();
-        let stored = "1 event is stored: 1 new, 0 already present\n";
+    old.resp3().call("EWRITE * KEY 7 EVENT order-{7} Placed");
+    let stored = "2 events are stored: 2 new, 0 already present\n";
+    for (config, flags) in [("", &[][..]), ("", &["--rekey"]), (BRACES, &[])] {
+        let new = TestServer::with(config);
         assert_eq!(import(&new, &dump(&old, &[]), flags).exits(0).stderr, stored);
     }
-    old.resp3().call("EWRITE * KEY 7 EVENT order-{7} Placed");
-    let said = import(&TestServer::start(), &dump(&old, &[]), &[]).exits(0).stderr;
-    assert!(said.contains("nothing needs to change") && !said.contains("rekey"), "{said}");
-    assert!(!import(&TestServer::with(BRACES), &dump(&old, &[]), &[]).stderr.contains("warning"));
+    // An older dump does not name its key rule.
+    let (new, older) = (TestServer::start(), unmarked(&dump(&old, &[])));
+    import(&new, &older, &[]).exits(3).reports("order-{7}").reports("--keep-keys");
+    assert_eq!(import(&new, &older, &["--keep-keys"]).exits(0).stderr, stored);
+}
+
+#[test]
+fn a_whole_dump_names_what_it_leaves_out() {
+    let (server, mut client) = connected();
+    assert!(!try_dump(&server, &[]).stderr.contains("note"));
+    client.ok("ACL SETUSER reader on >secret ~* +@read");
+    client.ok("EGROUP CREATE mailer FROM 0");
+    client.ok("ERETAIN SET sensor- COUNT 10");
+    try_dump(&server, &[]).exits(0).reports("users and consumer groups and retention rules");
 }
 
 #[test]
@@ -66,7 +48,7 @@ fn a_filtered_dump_warns_of_trimmed_events() {
         "--tag customer:7",
         "--tag customer:7 --ordered",
         "--name A",
-        "--prefix order-",
+        "--prefix order- --no-trims",
         "--stream order-1",
         "--since 2024-10-18",
     ] {
@@ -77,17 +59,17 @@ fn a_filtered_dump_warns_of_trimmed_events() {
 }
 
 #[test]
-fn dump_warns_that_wildcards_in_filters_are_taken_literally() {
+fn dump_refuses_wildcards_in_filters() {
     let server = TestServer::start();
     server.resp3().call("EAPPEND order-1 Placed");
     for flag in ["--prefix", "--stream"] {
         let Outcome { stdout: dumped, stderr: said, .. } = try_dump(&server, &[flag, "order-*"]);
         assert!(
-            !dumped.contains("event_id") && said.contains("did you mean --prefix 'order-'?"),
+            !dumped.contains("event_id") && said.contains("did you mean --prefix order-?"),
             "{said}"
         );
     }
-    try_dump(&server, &["--name", "Pla*"]).exits(0).reports("--name 'Pla*' is literal text");
+    try_dump(&server, &["--name", "Pla*"]).exits(3).reports("--name 'Pla*' is literal text");
 }
 
 #[test]
@@ -116,6 +98,7 @@ fn import_gives_specific_hints_for_foreign_export_formats() {
             "COPY of PostgreSQL has doubled",
         ),
         (r#""{""stream_id"":""s""}""#, "the JSON is quoted, as in CSV"),
+        (r#"{"stream_id":"s","event_name":"E","payload":"\\x7b7d"}"#, "bytea"),
         ("# exported today\n", "JSON has no comments"),
         ("events.jsonl\0\0\0", "an archive such as tar"),
         ("1\ts\tE\t{}\n", "not CSV, SQL or a table"),
@@ -125,11 +108,8 @@ fn import_gives_specific_hints_for_foreign_export_formats() {
         import(&server, file, &[]).exits(3).reports(hint);
     }
     assert_eq!(server.resp3().call("ESVER s"), Value::Null);
-    for (payload, warning) in
-        [(r#""\\x7b7d""#, "bytea"), (r#"{"a":"1\\n2"}"#, "backslashes are doubled")]
-    {
-        import(&server, &lines([format!("\"payload\":{payload}")]), &[]).exits(0).reports(warning);
-    }
+    let doubled = lines([r#""payload":{"a":"1\\n2"}"#.to_owned()]);
+    import(&server, &doubled, &[]).exits(0).reports("backslashes are doubled");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_ver
 
 use crate::process::Outcome;
 use crate::resp::{Client, Fields, get, integer, text};
-use crate::wire::harness::{TestServer, connected};
+use crate::wire::harness::{TestServer, connected, unmarked};
 use crate::wire::keys::SINGLE;
 use crate::wire::transfer::{dump, history, import, tool, try_dump};
 
@@ -206,9 +206,9 @@ fn dump_and_import_preserve_the_contents_of_a_random_database() {
             |line: &str| serde_json::from_str::<Json>(line).unwrap()["transaction_id"].take();
         let mut cuts = (1..lines.len()).skip(lines.len() * percent / 100);
         let cut = cuts.find(|at| transaction(lines[at - 1]) != transaction(lines[*at]));
-        imported(&new, &lines[..cut.unwrap_or(0)].concat(), &[]);
+        imported(&new, &lines[..cut.unwrap_or(0)].concat(), &["--partial"]);
         imported(&new, &dumped, &["--dry-run"]);
-        assert!(!imported(&new, &dumped, &[]).contains("ordered reads may differ"));
+        imported(&new, &dumped, &[]);
         imported(&new, &dumped, &["--dry-run"]);
         let moved = recipe(&new);
         assert!(imported(&new, &dumped, &[]).contains("stored: 0 new"));
@@ -271,8 +271,8 @@ fn dump_and_import_preserve_stream_versions_and_trims() {
     imported(&small, &dump(&old, &["--trimmed", "--prefix", "m", "--prefix", "meta"]), &[]);
     assert_eq!(Vec::from_iter(contents(&small).streams.into_values()), [(2_500, 2_499)]);
 
-    let Outcome { stdout: plain, stderr: said, .. } = try_dump(&old, &[]);
-    assert!(said.contains("Add --trimmed") && !plain.contains("trimmed"), "{said}");
+    let Outcome { stdout: plain, stderr: said, .. } = try_dump(&old, &["--no-trims"]);
+    assert!(said.contains("has trimmed events") && !plain.contains("trimmed"), "{said}");
     let said = imported(&TestServer::start(), &plain, &["--renumber"]);
     assert!(said.contains("warning: stream versions have changed"), "{said}");
 }
@@ -354,7 +354,7 @@ fn a_dump_after_a_position_prints_the_rest_of_the_order() {
         let all = dump(&server, &["--ordered"]);
         let rest = dump(&server, &["--ordered", "--after", &position]);
         assert_eq!(rest.lines().count(), 600);
-        assert!(all.ends_with(&rest));
+        assert!(unmarked(&all).ends_with(&unmarked(&rest)));
 
         let said = try_dump(&server, &["--ordered", "--after", "17"]).exits(2).stderr;
         assert!(said.contains("36 lower-case hexadecimal digits"), "{said}");
@@ -380,7 +380,7 @@ fn an_ordered_import_stores_nothing_after_a_refused_line() {
 }
 
 #[test]
-fn ordered_import_warns_if_a_line_is_stored_after_a_refused_line_of_its_partition() {
+fn ordered_import_says_if_a_line_is_stored_after_a_refused_line_of_its_partition() {
     let (old, new) = (TestServer::start(), TestServer::start());
     send(&mut old.resp3(), "EWRITE * KEY k EVENT secret E");
     send(&mut old.resp3(), "EWRITE * KEY k EVENT user-1 E");
@@ -390,11 +390,11 @@ fn ordered_import_warns_if_a_line_is_stored_after_a_refused_line_of_its_partitio
     let words = ["import", file.path().to_str().unwrap(), "--user", "u"];
     let said =
         String::from_utf8(tool(&new, "/".as_ref(), &words).output().unwrap().stderr).unwrap();
-    assert!(said.contains("1 new") && said.contains("ordered reads may differ"), "{said}");
+    assert!(said.contains("1 new") && said.contains("cannot be moved"), "{said}");
 }
 
 #[test]
-fn import_fails_without_etrim_permission_and_warns_without_eerase_permission() {
+fn import_stores_nothing_without_the_permissions_for_etrim_and_eerase() {
     let (old, new) = (TestServer::start(), TestServer::start());
     let mut client = old.resp3();
     send(&mut client, "EWRITE * EVENT s A EVENT s B PAYLOAD secret");
@@ -411,8 +411,10 @@ fn import_fails_without_etrim_permission_and_warns_without_eerase_permission() {
     assert!(!features(&new).contains("trim"));
 
     send(&mut admin, "ACL SETUSER u +etrim");
-    let said = imported(&new, &dumped, &["--user", "u"]);
-    assert!(said.contains("stored as ordinary empty events (1): NOPERM"), "{said}");
+    for flags in [&["--user", "u"][..], &["--user", "u", "--dry-run"]] {
+        import(&new, &dumped, flags).exits(3).reports("NOPERM").reports("permission for EERASE");
+    }
+    assert_eq!(admin.call("ESVER s"), Value::Null);
 
     send(&mut admin, "ACL SETUSER u +eerase");
     imported(&new, &dumped, &["--user", "u"]);
@@ -428,7 +430,7 @@ fn import_refuses_to_trim_or_erase_existing_events_and_suggests_the_command() {
     send(&mut client, "EWRITE * EVENT s C EVENT s D");
     send(&mut new.resp3(), "EAPPEND other E");
     send(&mut client, "ETRIM s BEFORE 1");
-    let second = &history(&try_dump(&old, &[]).stdout)[0]["event_id"];
+    let second = &history(&try_dump(&old, &["--no-trims"]).stdout)[0]["event_id"];
     send(&mut client, &format!("EERASE {}", second.as_str().unwrap()));
     let dumped = recipe(&old);
     for remedy in ["ETRIM", "EERASE"] {
@@ -458,7 +460,7 @@ fn import_names_erased_events_that_are_trimmed_in_the_copy() {
     let dumped = recipe(&old);
     let (notices, events): (Vec<_>, Vec<_>) = dumped.lines().partition(|it| it.contains(NOTICE));
     for lines in [notices, events] {
-        let said = imported(&new, &(lines.join("\n") + "\n"), &[]);
+        let said = imported(&new, &(lines.join("\n") + "\n"), &["--partial"]);
         assert!(said.contains(&format!("EERASE {id} PARTITION_KEY")), "{said}");
     }
 }
@@ -477,9 +479,13 @@ fn import_skips_and_counts_events_that_the_database_has_already_trimmed() {
         assert!(imported(&server, &recipe(&server), flags).contains("0 new, 1 already present"));
         assert_eq!(contents(&server), before);
     }
-    import(&server, r#"{"stream_id":"sensor","event_name":"Other","stream_version":0}"#, &[])
-        .exits(3)
-        .reports("this version is trimmed");
+    import(
+        &server,
+        r#"{"stream_id":"sensor","event_name":"Other","stream_version":0}"#,
+        &["--source=other"],
+    )
+    .exits(3)
+    .reports("this version is trimmed");
 }
 
 #[test]
@@ -488,7 +494,7 @@ fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
     let event = format!(" EVENT s E PAYLOAD {}", "x".repeat(400));
     send(&mut client, &format!("EWRITE *{}", event.repeat(1_000)));
     send(&mut client, "ETRIM s BEFORE 1");
-    let words = ["dump", "--trimmed"];
+    let words = ["dump"];
     let mut child = tool(&server, "/".as_ref(), &words).spawn().unwrap();
     // The dump's output exceeds the pipe buffer, so the tool stays blocked mid-dump until the test reads the rest.
     std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();

@@ -68,11 +68,10 @@ fn import_under_a_different_key_rule_changes_partition_keys_only_with_rekey() {
     let version = |server: &TestServer, stream| server.resp3().call(&format!("ESVER {stream}"));
 
     let kept = TestServer::with(BRACES);
-    let Outcome { code, stderr: said, .. } = import(&kept, &dumped, &[]);
-    assert_eq!((code, said.matches("warning: ").count()), (0, 1), "{said}");
-    assert!(said.contains("order-{7}") && said.contains("--rekey"), "{said}");
+    import(&kept, &dumped, &[]).exits(3).reports("order-{7}").reports("--rekey");
+    import(&kept, &dumped, &["--keep-keys"]).exits(0);
     assert_eq!(history(&dump(&kept, &[])), history(&dumped));
-    import(&kept, r#"{"stream_id":"new-{9}","event_name":"A"}"#, &[]).exits(0);
+    import(&kept, r#"{"stream_id":"new-{9}","event_name":"A"}"#, &["--source=new"]).exits(0);
     assert_eq!(version(&kept, "new-{9}"), Value::Integer(0));
 
     let (converted, back) = (TestServer::with(BRACES), TestServer::start());

@@ -1,9 +1,9 @@
-//! Checks that `dump --trimmed` has printed exactly the versions of each stream that follow its trim.
+//! Checks that a dump has exactly the versions of each stream that follow the trim which it has printed.
 //!
-//! Equal trims before and after the dump do not prove that, because a trim may have been made and undone in between.
+//! A trim during the dump does no harm if its events were already printed, and one that was undone can have left a gap.
 //!
 //! The check needs no memory per stream. A range of versions counts as the hash of its end minus the hash of its start,
-//! so adjacent ranges add up to their union. Printed events are added, and the range of each stream is subtracted.
+//! so adjacent ranges add up to their union. Printed trims and events are added, and each stream's range is subtracted.
 
 use std::collections::BTreeMap;
 
@@ -28,18 +28,21 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    pub(super) fn new(parts: &[BoundedSource], partitions: u16) -> Self {
-        let mut coverage = Self::default();
+    pub(super) fn set_ends(&mut self, parts: &[BoundedSource], partitions: u16) {
         for BoundedSource { source, last } in parts {
             match source {
-                Source::Stream(..) => coverage.next_version = Some(last + 1),
-                Source::Partition(PartitionSelector::Id(id)) => coverage.extend_to(*id, *last),
+                Source::Stream(..) => self.next_version = Some(last + 1),
+                Source::Partition(PartitionSelector::Id(id)) => self.extend_to(*id, *last),
                 Source::Partition(PartitionSelector::Key(key)) => {
-                    coverage.extend_to(PartitionId::of_key(*key, partitions), *last);
+                    self.extend_to(PartitionId::of_key(*key, partitions), *last);
                 }
             }
         }
-        coverage
+    }
+
+    pub(super) fn add_trimmed(&mut self, stream: &StreamInfo, first_version: u64) {
+        let hash = hash_range(stream.partition_id, &stream.stream_id, 0, first_version);
+        self.difference = self.difference.wrapping_add(hash);
     }
 
     pub(super) fn add_printed(&mut self, event: &Event) {
@@ -50,18 +53,17 @@ impl Coverage {
         self.difference = self.difference.wrapping_add(hash);
     }
 
-    /// Subtracts the versions of `stream` from `first_version` to the end of the dump.
+    /// Subtracts the versions of `stream` up to the end of the dump.
     pub(super) async fn subtract_expected(
         &mut self,
         peer: &mut RespClient,
         stream: &StreamInfo,
-        first_version: u64,
     ) -> Result<(), DumpError> {
         let next = match self.next_version {
             Some(next) => next,
             None => self.find_next_version(peer, stream).await?,
         };
-        let hash = hash_range(stream.partition_id, &stream.stream_id, first_version, next);
+        let hash = hash_range(stream.partition_id, &stream.stream_id, 0, next);
         self.difference = self.difference.wrapping_sub(hash);
         Ok(())
     }

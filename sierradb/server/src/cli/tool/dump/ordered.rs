@@ -1,4 +1,4 @@
-//! `dump --ordered`: prints a prefix of the order of all events, so that a later dump can continue at its last position.
+//! The ordered dump: prints a prefix of the order of all events, so that a later dump can continue at its last position.
 //!
 //! The ends of the partitions are looked up one after another. An event beyond the end of its partition can therefore
 //! precede the last event of another partition. The dump includes such *late* events, and ends with the last event that
@@ -16,7 +16,6 @@ use sierradb_protocol::{
 };
 
 use super::{BoundedSource, DumpError, Dumper, Source, warnings};
-use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::stdio::print_above_bar;
 use crate::data::positions::BEFORE_ALL;
 use crate::data::resp_client::RespError;
@@ -28,10 +27,9 @@ const MAX_LATE_EVENTS: u64 = 500;
 impl Dumper<'_, '_> {
     /// Reads all partitions in their merged order, at least up to the ends in `parts`.
     pub(super) async fn read_ordered(&mut self, parts: &[BoundedSource]) -> Result<(), DumpError> {
-        let server = ServerInfo::fetch(&mut self.peer).await?;
         let action = "an ordered dump of a cluster";
-        if server.number("node_count") != Some(1)
-            && let Some(warning) = server.flag_warning(action, Feature::Order)
+        if self.info.number("node_count") != Some(1)
+            && let Some(warning) = self.info.flag_warning(action, Feature::Order)
         {
             print_above_bar(self.console, &self.bar, &warning);
         }
@@ -47,10 +45,22 @@ impl Dumper<'_, '_> {
             read.with_position = false;
             reply = self.request_page(&read).await;
         }
-        self.print_pages(parts, read, reply?).await?;
+        let printed = match reply {
+            Ok(reply) => self.print_pages(parts, read, reply).await,
+            Err(error) => Err(error.into()),
+        };
+        printed.map_err(|error| match error {
+            DumpError::Peer(error @ RespError::Refused { code: ErrorCode::ReadErr, .. }) => {
+                DumpError::Corrupt(error)
+            }
+            DumpError::Peer(error @ RespError::Refused { code: ErrorCode::NoPerm, .. }) => {
+                DumpError::NotPermitted(error, "--unordered")
+            }
+            error => error,
+        })?;
         if self.filter.after.is_some()
             && !self.selector.is_empty()
-            && server.has_feature(Feature::Redaction) != Some(false)
+            && self.info.has_feature(Feature::Redaction) != Some(false)
             && self.may_hide_notices().await?
         {
             self.remarks.push(warnings::HIDDEN_NOTICES_WARNING.to_owned());
@@ -106,7 +116,10 @@ impl Dumper<'_, '_> {
             let passed = ends.iter().map(|(id, end)| next(id).unwrap_or(0).min(*end)).sum::<u64>();
             self.bar.set_position(passed);
             if !page.has_more || passed == ends.values().sum::<u64>() {
-                self.remarks.extend(has_gap.then(|| warnings::UNTIL_WARNING.to_owned()));
+                if has_gap {
+                    self.last_position = None;
+                    self.remarks.push(warnings::UNTIL_NOTE.to_owned());
+                }
                 return Ok(());
             }
             (read.start, read.all.cursor) = (None, page.cursor);

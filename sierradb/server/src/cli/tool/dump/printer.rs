@@ -1,13 +1,17 @@
 //! Writes the lines of a dump so that an unfinished dump cannot be taken for a complete one.
 //!
-//! A dump has no end marker, and a killed process cannot add a line. So until the dump has succeeded, its output ends
-//! with the opening brace of the next line, which is invalid JSON. A dump that fails completes that line with the reason.
+//! Each line has its number, and says whether it is the last one, so that `import` notices missing lines. These marks are
+//! fields of every line, because extra lines and rare fields disturb the programs that count lines or infer columns.
+//!
+//! Those programs ignore the marks. So until the dump has succeeded, its output ends with the opening brace of the next
+//! line, which is invalid JSON. A dump that fails completes that line with the reason.
 //!
 //! A transaction is written only when it is known to be complete: when the next one begins, or when the dump succeeds.
 
-use std::io::{IsTerminal, stdout};
+use std::io::{IsTerminal, Write, stdout};
 
 use rustix::fs::{FileType, SeekFrom, fstat, ftruncate, seek, tell};
+use sierradb_protocol::escape_controls;
 use uuid::Uuid;
 
 use crate::base::debug::json_line::JsonLine;
@@ -15,6 +19,15 @@ use crate::cli::tool::ToolOutput;
 
 /// The only field of the last line of a failed dump. Its value is the reason.
 pub(in crate::cli::tool) const FAILURE_FIELD: &str = "dump_failed";
+
+/// The field with the number of a line within its dump, from 1.
+pub(in crate::cli::tool) const NUMBER_FIELD: &str = "dump_line";
+
+/// The field that is true only in the last line of a successful dump.
+pub(in crate::cli::tool) const END_FIELD: &str = "dump_end";
+
+/// The field of the first line that has the key rule of the database.
+pub(in crate::cli::tool) const KEY_RULE_FIELD: &str = "key_rule";
 
 /// Complete transactions are written once they take this many bytes.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -34,13 +47,18 @@ pub(super) struct Printer<'a> {
     transaction: Option<Uuid>,
     /// Whether the opening brace with which `buffer` begins has been written.
     is_brace_written: bool,
+    /// The number of the last line, which is always still in `buffer`.
+    number: u64,
+    /// The length of the marks with which that line ends.
+    marks_len: usize,
+    pub(super) key_rule: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OutputKind {
     File,
     Pipe,
-    /// A person reads the output and the errors together, so the output needs no marks.
+    /// A person reads the output and the errors together, so a failure needs no line of its own.
     Terminal,
 }
 
@@ -67,15 +85,28 @@ impl<'a> Printer<'a> {
             complete_len: 0,
             transaction: None,
             is_brace_written: false,
+            number: 0,
+            marks_len: 0,
+            key_rule: None,
         }
     }
 
     /// Adds a JSON object as a line. `transaction` is `None` if the line is not an event.
-    pub(super) fn print(&mut self, line: &str, transaction: Option<Uuid>) -> std::io::Result<()> {
+    pub(super) fn print(
+        &mut self,
+        mut line: JsonLine,
+        transaction: Option<Uuid>,
+    ) -> std::io::Result<()> {
         if transaction.is_none() || transaction != self.transaction {
             (self.complete_len, self.transaction) = (self.buffer.len(), transaction);
         }
+        if let Some(rule) = self.key_rule.take() {
+            line.text(KEY_RULE_FIELD, &rule);
+        }
         self.push(line);
+        // The marks take the place of the closing brace and the line feed.
+        (self.number, self.marks_len) = (self.number + 1, 2);
+        self.set_marks(false)?;
         if self.complete_len >= BUFFER_BYTES || !self.is_brace_written {
             let with_brace = self.target != OutputKind::Terminal;
             self.write_until(self.complete_len + usize::from(with_brace))?;
@@ -85,8 +116,20 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.number == 0
+    }
+
+    /// Skips a number before the last line, so that `import` notices that events are missing.
+    pub(super) fn mark_gap(&mut self) {
+        self.number += u64::from(!self.is_empty());
+    }
+
     /// Writes the rest of a successful dump.
     pub(super) fn finish(&mut self) -> std::io::Result<()> {
+        if !self.is_empty() {
+            self.set_marks(true)?;
+        }
         self.write_until(self.buffer.len())
     }
 
@@ -96,14 +139,22 @@ impl<'a> Printer<'a> {
         if self.target != OutputKind::Terminal {
             let mut line = JsonLine::new();
             line.text(FAILURE_FIELD, reason);
-            self.push(&line.finish());
+            self.push(line);
         }
-        self.finish()
+        self.write_until(self.buffer.len())
     }
 
-    fn push(&mut self, line: &str) {
-        self.buffer.extend_from_slice(line.as_bytes());
+    fn push(&mut self, line: JsonLine) {
+        self.buffer.extend_from_slice(escape_controls(&line.finish()).as_bytes());
         self.buffer.push(b'\n');
+    }
+
+    fn set_marks(&mut self, is_end: bool) -> std::io::Result<()> {
+        let start = self.buffer.len() - self.marks_len;
+        self.buffer.truncate(start);
+        writeln!(self.buffer, r#","{NUMBER_FIELD}":{},"{END_FIELD}":{is_end}}}"#, self.number)?;
+        self.marks_len = self.buffer.len() - start;
+        Ok(())
     }
 
     /// Writes the buffer up to the offset `end`. After an error, `fail` writes none of its lines again.

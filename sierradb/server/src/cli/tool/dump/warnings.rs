@@ -1,54 +1,89 @@
-//! The warnings of `dump`: about filters that are probably mistakes, and about events that it cannot show.
+//! The warnings of `dump`: about filters that are probably mistakes, and about what it cannot show.
+
+use sierradb::Feature;
+use sierradb_protocol::command::{Acl, AnyCommand, EGroup, ERetain};
+use sierradb_protocol::{Command, Syntax, quote_word};
 
 use crate::cli::tool::DumpFilter;
+use crate::cli::tool::server_info::ServerInfo;
+use crate::data::resp_client::fields::items;
+use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) const NO_POSITION_WARNING: &str = "\
 warning: this dump has no last position for --after. That needs permission for EALL, and a server of 0.7.0 or later.";
 
-pub(super) const UNTIL_WARNING: &str = "\
-warning: --until has left out events before the last position, because their timestamps are out of order. A dump that continues \
-with --after does not have them either.";
+pub(super) const UNTIL_NOTE: &str = "\
+note: this dump has no last position for --after, because --until has left out events before its last one. Their timestamps are \
+out of order.";
 
 pub(super) const HIDDEN_NOTICES_WARNING: &str = "\
 warning: events of earlier dumps may have been erased since, and the filter leaves out the notices of erasures. To find such \
 events in a copy, also import a dump with the same --after and only --prefix sierradb.erased.";
 
-/// Returns a warning for each filter value that contains `*`, because filters have no wildcards.
-pub(super) fn wildcard_warnings(filter: &DumpFilter) -> Vec<String> {
-    let DumpFilter { stream, prefix, name, tag, .. } = filter;
-    let flags = [("stream", stream.as_slice()), ("prefix", prefix), ("name", name), ("tag", tag)];
-    let mut warnings = Vec::new();
-    for (flag, values) in flags {
-        for value in values {
-            let Some((start, _)) = value.split_once('*') else { continue };
-            let remedy = match flag {
-                "stream" | "prefix" if start.is_empty() => "; leave it out for all streams".into(),
-                "stream" | "prefix" => format!("; did you mean --prefix '{start}'?"),
-                _ => String::new(),
-            };
-            warnings.push(format!(
-                "warning: --{flag} '{value}' is literal text, so its * matches only an asterisk{remedy}"
-            ));
+/// Returns an explanation for each filter value that contains `*`, because filters have no wildcards.
+pub(super) fn wildcards(filter: &DumpFilter) -> Vec<String> {
+    let flags = [("prefix", &filter.prefix), ("name", &filter.name), ("tag", &filter.tag)];
+    let values =
+        flags.into_iter().flat_map(|(flag, values)| values.iter().map(move |it| (flag, it)));
+    values.filter(|(_, it)| it.contains('*')).map(|(flag, it)| explain_wildcard(flag, it)).collect()
+}
+
+pub(super) fn explain_wildcard(flag: &str, value: &str) -> String {
+    let start = value.split('*').next().unwrap_or_default();
+    let remedy = match flag {
+        "stream" | "prefix" if start.is_empty() => "; leave it out for all streams".into(),
+        "stream" | "prefix" => {
+            format!("; did you mean --prefix {}?", quote_word(start, Syntax::Shell))
+        }
+        _ => String::new(),
+    };
+    format!(
+        "--{flag} {} is literal text, in which * is no wildcard{remedy}",
+        quote_word(value, Syntax::Shell)
+    )
+}
+
+/// Returns a note if the database has more than events, as far as the user may find out.
+pub(super) async fn left_out_note(
+    peer: &mut RespClient,
+    info: &ServerInfo,
+) -> Result<Option<String>, RespError> {
+    let has = |feature| info.has_feature(feature) == Some(true);
+    // The number is the length of the list in a new database.
+    let lists: [(_, _, AnyCommand, _); 3] = [
+        ("users", true, Command::Acl(Acl::Users).into(), 1),
+        ("consumer groups", has(Feature::Groups), EGroup::List.into(), 0),
+        ("retention rules", has(Feature::Trim), AnyCommand::ERetain(ERetain::List), 0),
+    ];
+    let mut found = Vec::new();
+    for (what, _, command, usual) in lists.into_iter().filter(|(_, may_exist, ..)| *may_exist) {
+        peer.queue_any(&command);
+        match peer.next_reply().await {
+            Ok(list) => found.extend((items(&list).len() > usual).then_some(what)),
+            Err(RespError::Refused { .. }) => {}
+            Err(error) => return Err(error),
         }
     }
-    warnings
+    Ok((!found.is_empty()).then(|| {
+        format!(
+            "note: a dump has only events, and leaves out this database's {}. `sierradb backup` copies everything.",
+            found.join(" and ")
+        )
+    }))
 }
 
 pub(super) fn trimmed_warning(filter: &DumpFilter) -> String {
-    let has_whole_streams = filter.name.is_empty()
-        && filter.tag.is_empty()
-        && filter.since.is_none()
-        && filter.until.is_none();
     let mut text = "warning: the database has trimmed events, which a dump cannot show.".to_owned();
     if filter.after.is_some() {
         text.push_str(
             " They follow the given position, so a copy that this dump continues lacks them.",
         );
-    } else if has_whole_streams && !filter.skip_damaged {
+    } else if filter.has_whole_streams() && !filter.no_trims {
         text.push_str(" Add --trimmed, so that an import keeps the versions of their streams.");
     }
-    if !has_whole_streams || filter.stream.is_some() || !filter.prefix.is_empty() {
-        let tag = filter.tag.first().map_or("<tag>", String::as_str);
+    let is_search = filter.stream.is_some() || filter.since.or(filter.until).is_some();
+    if is_search || [&filter.prefix, &filter.name, &filter.tag].iter().any(|it| !it.is_empty()) {
+        let tag = filter.tag.first().map_or("<tag>".to_owned(), |it| quote_word(it, Syntax::Redis));
         text.push_str(&format!(
             " Their content may still be on disk. For an erasure request, EERASURE FIND TAG {tag} lists them by tag, and EERASE \
              erases them by id or by stream."

@@ -1,5 +1,6 @@
 //! Groups the input into batches of appends. It runs on its own thread, and reads ahead while the previous batch is stored.
 
+use bytes::BytesMut;
 use sierradb_protocol::PartitionId;
 use tokio::sync::mpsc::Sender;
 use uuid::Uuid;
@@ -7,13 +8,15 @@ use uuid::Uuid;
 use crate::base::knobs::IMPORT_BATCH_APPENDS;
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS};
 use crate::cli::tool::import::decoder::InputDecoder;
-use crate::cli::tool::import::integrity::DUMP_AGAIN_HINT;
+use crate::cli::tool::import::format_hints;
+use crate::cli::tool::import::integrity::{Completeness, MayLack};
 use crate::cli::tool::import::json_splitter::{JsonSplitter, LineError, RawObject};
 use crate::cli::tool::import::keys::KeyPolicy;
 use crate::cli::tool::import::line::{EventLine, InputPosition, LineKind};
 use crate::cli::tool::import::source::Source;
-use crate::cli::tool::import::warnings::Warnings;
-use crate::cli::tool::import_policy::VersionPolicy;
+
+/// The input is decoded in pieces of this size, because a compressed one can grow a thousandfold.
+const PIECE_BYTES: usize = 16 << 10;
 
 /// The maximum number of placeholder events, which stand in for trimmed events, in one transaction.
 const PLACEHOLDERS_PER_APPEND: usize = 1_000;
@@ -23,16 +26,14 @@ const PLACEHOLDERS_PER_APPEND: usize = 1_000;
 const OPTION_WORDS: [&str; 6] =
     ["EVENT_ID", "PARTITION_KEY", "EXPECTED_VERSION", "TIMESTAMP", "PAYLOAD", "METADATA"];
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct BatchOptions {
     /// The source name, which is hashed into the ids of events without an `event_id`.
-    pub(super) name: Option<Vec<u8>>,
+    pub(super) name: String,
     pub(super) keys: KeyPolicy,
-    pub(super) versions: VersionPolicy,
+    pub(super) may_lack: MayLack,
     /// The maximum size of a transaction that stores placeholders for trimmed events.
     pub(super) placeholder_bytes: usize,
-    /// Whether reading continues after an invalid line.
-    pub(super) is_dry_run: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +42,10 @@ pub(in crate::cli::tool) enum InputError {
     Line { line: u64, cause: String },
     #[error("{file}: {cause}")]
     File { file: String, cause: String },
+    #[error(
+        "failed to use a temporary file: {0}; set TMPDIR to a writable directory with enough space"
+    )]
+    Spool(sierradb_io::DiskError),
     #[error(transparent)]
     Disk(#[from] sierradb_io::DiskError),
 }
@@ -60,17 +65,17 @@ pub(in crate::cli::tool) struct Batch {
     /// The number of input bytes read up to the end of this batch.
     pub(in crate::cli::tool) position: u64,
     pub(in crate::cli::tool) is_last: bool,
-    /// Whether any event in the batch has a generated id.
-    pub(in crate::cli::tool) has_derived_ids: bool,
+    /// The line of the input's first event without an id, and the id that earlier releases gave it.
+    pub(super) first_derived: Option<(u64, Uuid)>,
     /// The number of erasure notices (events that the server appends after an `EERASE`) that were left out of this
     /// batch.
     pub(in crate::cli::tool) notices: u64,
     /// The partition key and id of each event that those notices list.
     pub(super) erased: Vec<(Uuid, Uuid)>,
-    /// The invalid lines that a dry run has passed.
+    /// The invalid lines, in ascending order. They are left out of `appends`.
     pub(super) faults: Vec<LineError>,
-    /// Whether the input is a compressed pipe whose checksum has not been verified yet.
-    pub(super) is_unverified: bool,
+    /// The first sign that a dump lacks lines.
+    pub(super) gap: Option<LineError>,
     /// Warnings to print before the batch is stored.
     pub(in crate::cli::tool) warnings: Vec<String>,
     bytes: usize,
@@ -84,9 +89,11 @@ pub(super) async fn read_batches(
     sender: Sender<Result<Batch, InputError>>,
 ) {
     let mut gatherer = Batcher {
-        warnings: Warnings::new(rules.versions),
+        completeness: Completeness::new(rules.may_lack),
+        objects: 0,
+        has_derived_ids: false,
+        has_warned: false,
         rules,
-        last_key: Uuid::nil(),
         open: None,
         batch: Batch::default(),
         sender,
@@ -105,9 +112,11 @@ pub(super) async fn read_batches(
 
 struct Batcher {
     rules: BatchOptions,
-    warnings: Warnings,
-    /// The partition key of the previous input line, before any conversion by `--rekey`.
-    last_key: Uuid,
+    completeness: Completeness,
+    /// The number of objects so far.
+    objects: u64,
+    has_derived_ids: bool,
+    has_warned: bool,
     /// The current transaction, which later lines may extend.
     open: Option<Append>,
     batch: Batch,
@@ -117,13 +126,14 @@ struct Batcher {
 impl Batcher {
     async fn read(&mut self, source: &mut Source) -> Result<(), InputError> {
         let (mut unpack, mut values) = (InputDecoder::new(), JsonSplitter::new());
-        let file = source.name.clone();
+        let (file, mut chunk) = (source.name.clone(), BytesMut::new());
         loop {
-            let bytes = source.read().await?;
+            if chunk.is_empty() {
+                chunk = source.read().await?;
+            }
+            let bytes = chunk.split_to(chunk.len().min(PIECE_BYTES));
             let is_end = bytes.is_empty();
             let unpacked = unpack.push(&bytes, &mut values.text);
-            self.batch.is_unverified =
-                source.is_stdin() && unpack.is_compressed() && !(is_end && unpacked.is_ok());
             unpacked.map_err(|cause| InputError::File { file: file.clone(), cause })?;
             self.batch.position = source.position;
             while let Some(found) = values.next_object(is_end).transpose() {
@@ -137,17 +147,12 @@ impl Batcher {
                 };
                 let is_heard = match taken {
                     Ok(is_heard) => is_heard,
-                    Err(fault) if self.rules.is_dry_run => {
+                    Err(fault) => {
+                        self.completeness.stop();
                         self.end_transaction();
                         self.batch.faults.push(fault);
                         self.send_if_full().await
                     }
-                    // This is an error of the whole input, which removing the line would only hide.
-                    Err(LineError { line, cause }) if cause.ends_with(DUMP_AGAIN_HINT) => {
-                        let cause = format!("line {line}: {cause}");
-                        return Err(InputError::File { file, cause });
-                    }
-                    Err(LineError { line, cause }) => return Err(InputError::Line { line, cause }),
                 };
                 if !is_heard {
                     return Ok(());
@@ -155,12 +160,7 @@ impl Batcher {
             }
             if is_end {
                 self.end_transaction();
-                return Ok(());
-            }
-            // The next read of stdin may block for long, so send the partial batch now. If the channel is full, let the
-            // batch keep growing instead.
-            let is_wanted = source.is_stdin() && self.sender.capacity() > 0;
-            if is_wanted && !self.batch.appends.is_empty() && !self.send().await {
+                self.batch.gap = self.batch.gap.take().or(self.completeness.check_end());
                 return Ok(());
             }
         }
@@ -181,8 +181,7 @@ impl Batcher {
 
     /// Sends the current batch. Returns false if the receiver was dropped.
     async fn send(&mut self) -> bool {
-        let Batch { position, is_unverified, .. } = self.batch;
-        let empty = Batch { position, is_unverified, ..Batch::default() };
+        let empty = Batch { position: self.batch.position, ..Batch::default() };
         let batch = std::mem::replace(&mut self.batch, empty);
         self.sender.send(Ok(batch)).await.is_ok()
     }
@@ -195,13 +194,21 @@ impl Batcher {
     /// Parses one JSON object. Returns `None` for an erasure notice (an event that the server appends after an
     /// `EERASE`). Notices are not imported, because the server appends new ones when the import repeats the erasures.
     fn parse(&mut self, found: &RawObject) -> Result<Option<EventLine>, String> {
-        let RawObject { line, nth, text } = found;
+        let RawObject { line, text } = found;
         let BatchOptions { name, keys, .. } = &mut self.rules;
-        // Without `--source`, generated event ids depend on the text of the file's first event, not on the file's name
-        // or path.
-        let source = name.get_or_insert_with(|| text.to_vec());
-        let mut line =
-            EventLine::parse(text, InputPosition { source, line: *line, nth: *nth }, keys)?;
+        let place = InputPosition { source: name.as_bytes(), line: *line, nth: self.objects };
+        self.objects += 1;
+        let mut line = EventLine::parse(text, place, keys)?;
+        if line.has_derived_id && !line.is_placeholder() && !self.has_derived_ids {
+            self.has_derived_ids = true;
+            self.batch.first_derived = Some((line.number, place.former_event_id(text)));
+        }
+        if line.marks.number == Some(1) {
+            keys.dumped_rule = line.marks.key_rule;
+        }
+        if let Some(gap) = self.completeness.check_line(line.number, line.marks) {
+            self.batch.gap = Some(gap);
+        }
         if line.is_in_notice_stream() {
             if line.has_notice_name() || line.is_placeholder() {
                 self.batch.notices += u64::from(line.has_notice_name());
@@ -220,7 +227,13 @@ impl Batcher {
             line.version = None;
         }
         self.choose_key(&mut line)?;
-        self.warnings.check(&line, text, &self.rules.keys, &mut self.batch.warnings);
+        if !self.has_warned
+            && line.position.is_none()
+            && let Some(warning) = format_hints::escaping_warning(text)
+        {
+            self.has_warned = true;
+            self.batch.warnings.push(format!("warning: line {}: {warning}", line.number));
+        }
         Ok(Some(line))
     }
 
@@ -242,7 +255,6 @@ impl Batcher {
 
     fn add_line(&mut self, line: EventLine) -> Result<(), String> {
         let bytes = line.size_bytes();
-        self.batch.has_derived_ids |= line.has_derived_id;
         match &mut self.open {
             Some(append) if append.is_same_transaction(&line) => {
                 append.bytes += bytes;
@@ -270,11 +282,9 @@ impl Batcher {
     /// different keys.
     fn choose_key(&mut self, line: &mut EventLine) -> Result<(), String> {
         let stream = &line.event.stream_id;
-        let had_same_key = self.last_key == line.partition_key;
-        self.last_key = line.partition_key;
         line.partition_key = self.rules.keys.convert_key(stream, line.partition_key)?;
         if let Some(last) = self.open.as_ref().and_then(|append| append.lines.last())
-            && had_same_key
+            && last.input_key == line.input_key
             && last.transaction_id == line.transaction_id
             && last.partition_key != line.partition_key
         {
@@ -319,12 +329,14 @@ impl Append {
                 tags,
                 number: _,
                 partition_key: _,
+                input_key: _,
                 transaction_id: _,
                 version: _,
                 has_derived_id: _,
                 kind: _,
                 is_ordered: _,
                 position: _,
+                marks: _,
             } = line;
             let is_option = |word: &&str| {
                 event.event_name.as_str() == *word

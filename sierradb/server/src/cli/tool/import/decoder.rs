@@ -70,14 +70,6 @@ impl InputDecoder {
         if is_end { self.finish(text) } else { Ok(()) }
     }
 
-    pub(super) fn is_compressed(&self) -> bool {
-        matches!(self.compression, Compression::Gzip(_) | Compression::Zstd { .. })
-    }
-
-    pub(super) fn is_plain_utf8(&self) -> bool {
-        !self.is_compressed() && matches!(self.encoding, Encoding::Utf8)
-    }
-
     fn decompress(&mut self, bytes: &[u8], text: &mut BytesMut) -> Result<(), String> {
         let encoding = &mut self.encoding;
         match &mut self.compression {

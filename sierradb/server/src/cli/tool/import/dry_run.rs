@@ -1,6 +1,6 @@
 //! `import --dry-run`: finds the lines that an import would refuse, and stores nothing.
 //!
-//! The reader reports the lines that it cannot parse. This module compares the other lines with each other and with the
+//! The reader and `preflight` report what every import checks first. This module compares all lines with each other and with the
 //! database. It assumes that each bad line will be corrected, so that one mistake is reported once.
 
 use std::collections::btree_map::Entry;
@@ -14,9 +14,9 @@ use sierradb_protocol::{Command, PartitionId, StreamId, Value};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cli::tool::import::EventLine;
 use crate::cli::tool::import::batcher::Batch;
 use crate::cli::tool::import::json_splitter::LineError;
+use crate::cli::tool::import::{EventLine, LineKind};
 use crate::cli::tool::import_policy::{
     AppendFailure, VersionPolicy, VersionRanges, explain_version, stream_key,
 };
@@ -28,11 +28,12 @@ const REMEMBERED_IDS: usize = 10_000_000;
 
 /// The state that the database would have after the lines so far.
 pub(super) struct DryRun {
-    peer: RespClient,
+    pub(super) peer: RespClient,
     versions: VersionPolicy,
-    max_transaction_bytes: Option<usize>,
     ids: BTreeMap<(PartitionId, Uuid), FirstOccurrence>,
     streams: BTreeMap<(PartitionId, StreamId), StreamState>,
+    /// The erased events of the file that the database does not have, not even trimmed.
+    absent_erased: BTreeSet<Uuid>,
     /// The numbers of the lines that could not be parsed, in ascending order.
     unparsed: Vec<u64>,
     events: u64,
@@ -54,16 +55,12 @@ struct StreamState {
 }
 
 impl DryRun {
-    pub(super) fn new(
-        peer: RespClient,
-        versions: VersionPolicy,
-        max_transaction_bytes: Option<usize>,
-    ) -> Self {
+    pub(super) fn new(peer: RespClient, versions: VersionPolicy) -> Self {
         let (ids, streams, unparsed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         Self {
             peer,
             versions,
-            max_transaction_bytes,
+            absent_erased: BTreeSet::new(),
             ids,
             streams,
             unparsed,
@@ -73,25 +70,25 @@ impl DryRun {
         }
     }
 
-    /// Returns the errors of a batch, in the order of their lines.
-    pub(super) async fn check(&mut self, batch: Batch) -> Result<Vec<LineError>, RespError> {
+    /// Returns the errors of a batch, including those that are already `known`, in the order of their lines.
+    pub(super) async fn check(
+        &mut self,
+        batch: Batch,
+        known: Vec<LineError>,
+    ) -> Result<Vec<LineError>, RespError> {
         let Batch { appends, mut faults, .. } = batch;
         self.unparsed.extend(faults.iter().map(|fault| fault.line));
+        faults.extend(known);
         let mut report = |line, cause: Option<String>| {
             faults.extend(cause.map(|cause| LineError { line, cause }))
         };
         for append in &appends {
-            let limit = self.max_transaction_bytes.filter(|limit| append.bytes > *limit);
-            report(append.line_number(), limit.map(|limit| {
-                format!("the transaction is larger than {limit} bytes; raise append.max_transaction_bytes")
-            }));
             let mut ids = BTreeSet::new();
             for line in append.lines.iter().filter(|line| !ids.insert(line.event.event_id)) {
                 report(line.number, Some("the transaction has this event_id twice".to_owned()));
             }
         }
         for append in &appends {
-            // An import sorts whole transactions, so the versions within one must follow each other.
             let mut last = BTreeMap::new();
             for line in &append.lines {
                 let Some(version) = self.versions.required_version(line) else { continue };
@@ -108,7 +105,6 @@ impl DryRun {
         for ((key, stream_id), _) in ends.iter().filter(|(_, it)| it.next > 0) {
             self.load_key(*key, stream_id).await?;
         }
-        let mut postponed = Vec::new();
         for (line, stored) in lines.into_iter().zip(&stored) {
             self.events += u64::from(!line.is_placeholder());
             let conflict = match self.is_duplicate(line, stored) {
@@ -119,21 +115,21 @@ impl DryRun {
             let StreamState { visible, .. } = self.stream_state(line);
             visible.start = extents.get(&name).map_or(visible.start, |it| it.start);
             visible.end = ends.get(&name).map_or(0, |it| it.next).max(visible.end);
-            if !line.is_ordered && version.is_some_and(|version| version > visible.end) {
-                postponed.push((line, conflict));
-            } else {
-                report(line.number, conflict.or(self.simulate_append(line)));
+            let is_trimmed = version.unwrap_or(0) < visible.start;
+            if line.kind == LineKind::Erased && *stored == Value::Null && !is_trimmed {
+                self.absent_erased.extend(line.event.event_id);
             }
-        }
-        // An import also sorts such lines within a batch.
-        sierradb_io::cold_sort_by_key(&mut postponed, |(line, _)| line.version);
-        for (line, conflict) in postponed {
             report(line.number, conflict.or(self.simulate_append(line)));
         }
         sierradb_io::cold_sort_by_key(&mut faults, |fault| fault.line);
         faults.dedup_by_key(|fault| fault.line);
         self.errors += faults.len() as u64;
         Ok(faults)
+    }
+
+    /// Returns whether the database may have an event that a notice lists.
+    pub(super) fn may_be_stored(&self, event_id: Uuid) -> bool {
+        !self.absent_erased.contains(&event_id)
     }
 
     /// Looks up the key under which the partition of `key` stores a stream, unless it is known.

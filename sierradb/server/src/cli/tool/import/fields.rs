@@ -6,10 +6,11 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::cli::tool::dump::{END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
 use crate::cli::tool::import::format_hints;
 
 /// The accepted field names: exactly those in `dump` output and pub/sub messages.
-const NAMES: [&str; 19] = [
+const NAMES: [&str; 22] = [
     "event_id",
     "partition_key",
     "partition_id",
@@ -29,6 +30,9 @@ const NAMES: [&str; 19] = [
     "cursor",
     "ordered",
     "trimmed_before",
+    NUMBER_FIELD,
+    END_FIELD,
+    KEY_RULE_FIELD,
 ];
 
 /// The fields of one JSON object, without its null fields.

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use sierradb_protocol::id::parse_uuid;
+use sierradb_protocol::{Syntax, quote_word};
 
-use crate::cli::tool::import::fields::{canonical_name, normalize_name};
+use crate::cli::tool::import::fields::{Fields, canonical_name, normalize_name};
 
 /// Our field names, each with the names that other programs use for it. Used to suggest corrections.
 const FIELD_ALIASES: [(&str, &[&str]); 13] = [
@@ -91,7 +92,8 @@ pub(super) fn explain_bad_object(text: &str) -> Option<String> {
         && value.get().starts_with(['{', '['])
     {
         return Some(format!(
-            "the events seem to be wrapped in the field '{name}'; unwrap them with jq -c '.\"{name}\"'"
+            "the events seem to be wrapped in the field '{name}'; unwrap them with jq -c {}",
+            quote_word(format!(".{}", serde_json::Value::from(name.as_str())), Syntax::Shell)
         ));
     }
     let mut taken: Vec<_> = fields.keys().filter_map(|name| canonical_name(name)).collect();
@@ -167,7 +169,7 @@ pub(super) fn explain_bad_base64(text: &str) -> String {
 /// Returns a hint for input that is not a JSON object, guessing the cause from its first characters, `start`.
 pub(super) fn explain_non_object(start: &str) -> String {
     if ["#", "//", "/*", "```"].iter().any(|mark| start.starts_with(mark)) {
-        return "JSON has no comments or Markdown fences, so leave this line empty".to_owned();
+        return "JSON has no comments or Markdown fences, so delete this line".to_owned();
     }
     let cause = if start.starts_with("\"{") {
         "the JSON is quoted, as in CSV"
@@ -179,19 +181,25 @@ pub(super) fn explain_non_object(start: &str) -> String {
     format!("{cause}. From PostgreSQL, export with {EXPORT_HINT}")
 }
 
-/// Returns a warning if the line is valid JSON, but a PostgreSQL export seems to have hex-encoded its payload or
-/// doubled its backslashes.
-pub(super) fn escaping_warning(text: &[u8], payload: &[u8]) -> Option<String> {
-    if !text.contains(&b'\\') {
-        return None;
-    }
+/// Fails if the payload is a `bytea` value that PostgreSQL has exported as hexadecimal text.
+pub(super) fn reject_bytea(fields: &Fields<'_>, payload: &[u8]) -> Result<(), String> {
     let digits = payload.strip_prefix(br"\x").or_else(|| payload.strip_prefix(br"\\x"));
-    if digits.is_some_and(|it| !it.is_empty() && it.iter().all(u8::is_ascii_hexdigit)) {
-        return Some(
-            "the payload looks like a bytea value of PostgreSQL, and is stored as this hexadecimal text. To store the bytes, \
-             export encode(data, 'base64') as payload_base64"
+    let is_bytea = digits.is_some_and(|it| !it.is_empty() && it.iter().all(u8::is_ascii_hexdigit));
+    if is_bytea && fields.get("payload").is_some() {
+        return Err(
+            "the payload looks like a bytea value of PostgreSQL; export encode(data, 'base64') as payload_base64. If this \
+             hexadecimal text is meant, give it as payload_base64"
                 .to_owned(),
         );
+    }
+    Ok(())
+}
+
+/// Returns a warning if the line is valid JSON, but a PostgreSQL export may have doubled its backslashes. A path of
+/// Windows looks the same, so this is no error.
+pub(super) fn escaping_warning(text: &[u8]) -> Option<String> {
+    if !text.contains(&b'\\') {
+        return None;
     }
     let has_escape =
         text.windows(3).any(|it| matches!(it, [b'\\', b'\\', b'n' | b'r' | b't' | b'u']));

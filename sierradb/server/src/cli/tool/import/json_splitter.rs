@@ -13,9 +13,8 @@ const QUOTED_CHARACTERS: usize = 40;
 pub(super) struct JsonSplitter {
     /// The unconsumed text. It starts with the incomplete object, if there is one.
     pub(super) text: BytesMut,
-    /// The line number of the next byte to scan. `nth` counts the objects so far on that line.
+    /// The line number of the next byte to scan.
     line: u64,
-    nth: u64,
     /// The line on which the enclosing array starts, if there is one.
     array: Option<u64>,
     open: Option<PartialObject>,
@@ -38,9 +37,8 @@ struct PartialObject {
 /// The text of one JSON object, not yet validated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RawObject {
-    /// The 1-based line on which the object starts. `nth` counts the earlier objects on that line.
+    /// The 1-based line on which the object starts.
     pub(super) line: u64,
-    pub(super) nth: u64,
     pub(super) text: BytesMut,
 }
 
@@ -52,7 +50,7 @@ pub(super) struct LineError {
 
 impl JsonSplitter {
     pub(super) fn new() -> Self {
-        Self { text: BytesMut::new(), line: 1, nth: 0, array: None, open: None, skips_line: false }
+        Self { text: BytesMut::new(), line: 1, array: None, open: None, skips_line: false }
     }
 
     /// Returns the next object, or `None` if more text is needed or the input has ended. After an error, the next
@@ -80,10 +78,8 @@ impl JsonSplitter {
             None => return Ok(None),
         };
         let line = open.line;
-        let nth = if line == self.line { self.nth } else { 0 };
-        self.nth = nth + 1;
         self.open = None;
-        Ok(Some(RawObject { line, nth, text: self.text.split_to(end) }))
+        Ok(Some(RawObject { line, text: self.text.split_to(end) }))
     }
 
     /// Takes back the objects on later lines that `invalid`, the last object, has swallowed for lack of a closing brace.
@@ -104,7 +100,7 @@ impl JsonSplitter {
         let line = loop {
             match self.text.get(passed) {
                 None => break None,
-                Some(b'\n') => (self.line, self.nth, self.skips_line) = (self.line + 1, 0, false),
+                Some(b'\n') => (self.line, self.skips_line) = (self.line + 1, false),
                 Some(_) if self.skips_line => {}
                 Some(b'{') => break Some(self.line),
                 Some(b'[') if self.array.is_none() => self.array = Some(self.line),
@@ -195,16 +191,16 @@ fn is_json_prefix(text: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns each object's line, index on that line and text. Checks that the chunk size does not matter.
-    fn split_objects(text: &str) -> Result<Vec<(u64, u64, String)>, LineError> {
+    /// Returns each object's line and text. Checks that the chunk size does not matter.
+    fn split_objects(text: &str) -> Result<Vec<(u64, String)>, LineError> {
         let mut results = Vec::new();
         for piece in [1, 7, text.len().max(1)] {
             let (mut values, mut all) = (JsonSplitter::new(), Vec::new());
             let pieces = text.as_bytes().chunks(piece).map(|piece| (piece, false));
             let result = pieces.chain([(&[][..], true)]).try_for_each(|(piece, is_end)| {
                 values.text.extend_from_slice(piece);
-                while let Some(RawObject { line, nth, text }) = values.next_object(is_end)? {
-                    all.push((line, nth, String::from_utf8(text.to_vec()).unwrap()));
+                while let Some(RawObject { line, text }) = values.next_object(is_end)? {
+                    all.push((line, String::from_utf8(text.to_vec()).unwrap()));
                 }
                 Ok(())
             });
@@ -218,20 +214,20 @@ mod tests {
     fn objects_are_split_from_lines_arrays_and_concatenated_json() {
         let (a, b) = (r#"{"a":"}\"{"}"#.to_owned(), r#"{"b":[{}]}"#.to_owned());
         for (form, places) in [
-            (format!("{a}\n{b}\n"), [(1, 0), (2, 0)]),
-            (format!("{a}\r\n\r\n{b}"), [(1, 0), (3, 0)]),
-            (format!("\u{FEFF}{a},\n{b},\n"), [(1, 0), (2, 0)]),
-            (format!("[\n  {a},\n  {b}\n]\n"), [(2, 0), (3, 0)]),
-            (format!("[{a},{b}]"), [(1, 0), (1, 1)]),
-            (format!("{a}{b}"), [(1, 0), (1, 1)]),
-            (format!("{a}\n\u{FEFF}{b}"), [(1, 0), (2, 0)]),
+            (format!("{a}\n{b}\n"), [1, 2]),
+            (format!("{a}\r\n\r\n{b}"), [1, 3]),
+            (format!("\u{FEFF}{a},\n{b},\n"), [1, 2]),
+            (format!("[\n  {a},\n  {b}\n]\n"), [2, 3]),
+            (format!("[{a},{b}]"), [1, 1]),
+            (format!("{a}{b}"), [1, 1]),
+            (format!("{a}\n\u{FEFF}{b}"), [1, 2]),
         ] {
             let [first, second] = places;
-            let expected = [(first.0, first.1, a.clone()), (second.0, second.1, b.clone())];
+            let expected = [(first, a.clone()), (second, b.clone())];
             assert_eq!(split_objects(&form).as_deref(), Ok(&expected[..]), "{form}");
         }
         let long = "{\n  \"a\": {\n    \"b\": 1\n  }\n}".to_owned();
-        let expected = [(1, 0, long.clone()), (6, 0, a.clone())];
+        let expected = [(1, long.clone()), (6, a.clone())];
         assert_eq!(split_objects(&format!("{long}\n{a}\n")).as_deref(), Ok(&expected[..]));
         assert_eq!(split_objects(" \n"), Ok(Vec::new()));
     }
@@ -247,7 +243,7 @@ mod tests {
             assert!(first.text.len() < 100, "{} bytes", first.text.len());
         }
         let cut = split_objects("{\"a\":1}\n{\"a\":").unwrap();
-        assert_eq!(cut.last(), Some(&(2, 0, "{\"a\":".to_owned())));
+        assert_eq!(cut.last(), Some(&(2, "{\"a\":".to_owned())));
     }
 
     #[test]

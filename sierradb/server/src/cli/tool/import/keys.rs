@@ -13,16 +13,26 @@ const PYTHON_STREAMS: [&str; 4] = ["events:{", "snapshots:{", "tracking:{", "dcb
 pub(in crate::cli::tool) struct KeyPolicy {
     /// The server's key rule, or the reason why it is unknown.
     pub(super) rule: Result<KeyRule, String>,
-    /// Whether `--rekey` was given, which recomputes partition keys that were derived with a different key rule than
-    /// the server's.
-    pub(super) converts: bool,
+    /// The key rule of the dumped database, if the input names it.
+    pub(super) dumped_rule: Option<KeyRule>,
+    pub(super) foreign: ForeignKeys,
+}
+
+/// What happens to a partition key that another key rule than the server's has derived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ForeignKeys {
+    Refuse,
+    /// `--keep-keys`
+    Keep,
+    /// `--rekey`
+    Convert,
 }
 
 impl KeyPolicy {
     /// Reads the server's key rule from `INFO`. A failure is stored rather than returned, so that a user who may not
     /// run `INFO` can still import events whose partition keys do not depend on that rule.
-    pub(super) fn new(server: &ServerInfo, converts: bool) -> Self {
-        Self { rule: server.field("key_rule").and_then(parse_key_rule), converts }
+    pub(super) fn new(server: &ServerInfo, foreign: ForeignKeys) -> Self {
+        Self { rule: server.field("key_rule").and_then(parse_key_rule), dumped_rule: None, foreign }
     }
 
     pub(super) fn default_key(&self, stream: &StreamId) -> Result<Uuid, String> {
@@ -34,48 +44,39 @@ impl KeyPolicy {
         }
     }
 
-    /// Returns the partition key to store for an event whose key in the input is `key`. Without `--rekey`, returns
-    /// `key` unchanged, or fails if the server would refuse it.
+    /// Returns the partition key to store for an event whose key in the input is `key`. Fails if commands without a key
+    /// found the stream in the dumped database, and would not find it in this one.
     pub(super) fn convert_key(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
         if self.rule == Ok(KeyRule::Single) {
             let only = self.default_key(stream)?;
-            return (self.converts || key == only).then_some(only).ok_or_else(|| format!("stream {stream} has its own partition key, but the server's key rule is 'single'; add --rekey"));
+            return (self.foreign == ForeignKeys::Convert || key == only).then_some(only).ok_or_else(|| format!("stream {stream} has its own partition key, but the server's key rule is 'single'; add --rekey"));
         }
-        match self.converts.then(|| infer_key_rule(stream, key)).flatten() {
+        // A key that the rule of the dumped database does not explain was named by an application.
+        let other = infer_key_rule(stream, key)
+            .filter(|it| self.dumped_rule.is_none_or(|rule| rule == *it));
+        match (other, self.foreign) {
+            (None, _) | (_, ForeignKeys::Keep) => Ok(key),
             // The Python backend names the text in braces as its key.
-            Some(KeyRule::Single) if is_python_stream(stream) => {
+            (Some(KeyRule::Single), ForeignKeys::Convert) if is_python_stream(stream) => {
                 Ok(KeyRule::Braces.key_of(stream.as_bytes()))
             }
-            Some(_) => self.default_key(stream),
-            None => Ok(key),
+            (Some(_), ForeignKeys::Convert) => self.default_key(stream),
+            (Some(other), ForeignKeys::Refuse) => match &self.rule {
+                Ok(own) if *own == other => Ok(key),
+                Ok(own) => Err(format!(
+                    "the partition key of stream {stream} follows from the key rule '{other}', but the server uses '{}', so \
+                     commands would not find the stream. Import into a database created with --key-rule {other}, or add --rekey \
+                     to convert such keys. If your applications name these keys themselves, add --keep-keys",
+                    own.name(),
+                    other = other.name(),
+                )),
+                Err(cause) => Err(format!(
+                    "commands find stream {stream} only under the key rule '{}', and the server's is unknown: {cause}. Grant \
+                     the permission for INFO, or add --keep-keys",
+                    other.name()
+                )),
+            },
         }
-    }
-
-    /// Returns a warning if `key` was derived with a different key rule than the server's.
-    pub(super) fn mismatch_warning(&self, stream: &StreamId, key: Uuid) -> Option<String> {
-        let own = *self.rule.as_ref().ok().filter(|rule| **rule != KeyRule::Single)?;
-        let other = infer_key_rule(stream, key).filter(|rule| *rule != own)?;
-        // A dump does not show whether a partition key was the default or was passed explicitly, so the advice covers
-        // both cases. `--rekey` is wrong for explicit keys: an application that passes `KEY 7` for `order-{7}` would no
-        // longer find that stream.
-        let remedy = match other {
-            KeyRule::Braces => {
-                "If your applications name these keys, nothing needs to change. Otherwise, import into a database with \
-                 partition.key_rule = \"braces\""
-            }
-            KeyRule::Single => {
-                "Import into a database created with --key-rule single, or into an empty one with --rekey"
-            }
-            _ => {
-                "If your applications do not name these keys, import into an empty database with --rekey"
-            }
-        };
-        Some(format!(
-            "the partition key of stream {stream} follows from the key rule '{}', but the server uses '{}'. Such streams keep \
-             their keys, so commands find them only with PARTITION_KEY. {remedy}",
-            other.name(),
-            own.name(),
-        ))
     }
 }
 
@@ -123,7 +124,11 @@ mod tests {
 
     #[test]
     fn an_unknown_key_rule_matters_only_for_stream_ids_with_braces() {
-        let keys = KeyPolicy { rule: Err("NOPERM".to_owned()), converts: true };
+        let keys = KeyPolicy {
+            rule: Err("NOPERM".to_owned()),
+            dumped_rule: None,
+            foreign: ForeignKeys::Convert,
+        };
         let [plain, braced] = ["a-7", "a-{7}"].map(|name| StreamId::new(name).unwrap());
         assert_eq!(keys.default_key(&plain), Ok(KeyRule::WholeName.key_of(b"a-7")));
         assert!(keys.default_key(&braced).unwrap_err().ends_with("unknown: NOPERM"));

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use sierradb::removal::NOTICE_NAME;
 use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::id::{event_id_of_write, parse_uuid};
-use sierradb_protocol::{EventName, StreamId, check_tags};
+use sierradb_protocol::{EventName, KeyRule, StreamId, check_tags};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::cli::tool::dump::{END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
 use crate::cli::tool::import::fields::Fields;
+use crate::cli::tool::import::integrity::DumpMarks;
 use crate::cli::tool::import::keys::KeyPolicy;
 use crate::cli::tool::import::{format_hints, integrity};
 use crate::cli::tool::time::{check_range, parse_time, reject_seconds};
@@ -21,7 +23,15 @@ use crate::cli::tool::time::{check_range, parse_time, reject_seconds};
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
 
 /// The only fields allowed in an input line that describes a trimmed stream, that is, a line with `trimmed_before`.
-const TRIM_FIELDS: [&str; 4] = ["stream_id", "partition_key", "timestamp", "trimmed_before"];
+const TRIM_FIELDS: [&str; 7] = [
+    "stream_id",
+    "partition_key",
+    "timestamp",
+    "trimmed_before",
+    NUMBER_FIELD,
+    END_FIELD,
+    KEY_RULE_FIELD,
+];
 
 /// Whether an event is kept, erased or trimmed after it is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,11 +50,13 @@ pub(in crate::cli::tool) struct EventLine {
     /// The line number in the input.
     pub(in crate::cli::tool) number: u64,
     pub(in crate::cli::tool) partition_key: Uuid,
+    /// The partition key before `--rekey` has converted it.
+    pub(in crate::cli::tool) input_key: Uuid,
     /// Consecutive events with the same transaction id are appended atomically.
     pub(in crate::cli::tool) transaction_id: Option<Uuid>,
     /// The stream version, if the line specifies one.
     pub(in crate::cli::tool) version: Option<u64>,
-    /// Whether the event id was generated from the line's text and position.
+    /// Whether the event id was derived from the line's place in the input.
     pub(in crate::cli::tool) has_derived_id: bool,
     pub(in crate::cli::tool) event: AppendEvent,
     /// The event's tags, sorted and without duplicates, as the server returns them.
@@ -55,21 +67,22 @@ pub(in crate::cli::tool) struct EventLine {
     pub(in crate::cli::tool) is_ordered: bool,
     /// The event's partition and sequence in the dumped database.
     pub(in crate::cli::tool) position: Option<(u16, u64)>,
+    pub(in crate::cli::tool) marks: DumpMarks,
 }
 
 /// The position of an object in the input, used to generate a missing event id.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cli::tool) struct InputPosition<'a> {
-    /// The identity of the input: the `--source` name, or else the text of its first event.
+    /// The name of the input.
     pub(in crate::cli::tool) source: &'a [u8],
     pub(in crate::cli::tool) line: u64,
-    /// The number of earlier objects that start on the same line.
+    /// The number of earlier objects in the input. Unlike `line`, it does not depend on the layout.
     pub(in crate::cli::tool) nth: u64,
 }
 
 impl EventLine {
-    /// Parses a JSON object. A missing event id is derived from the text and its position, so importing a file again
-    /// stores no duplicates, even if lines were appended to it.
+    /// Parses a JSON object. A missing event id is derived from its place, so importing a file again stores no
+    /// duplicates, even if lines were appended to it.
     ///
     /// # Errors
     /// Fails with a message for the user if the object is not a valid event.
@@ -98,11 +111,12 @@ impl EventLine {
             LineKind::Trimmed { .. } => PLACEHOLDER_NAME.into(),
         };
         let name = EventName::new(name).map_err(|error| error.to_string())?;
-        let key = id("partition_key")?;
+        let key = id("partition_key")?.map_or_else(|| keys.default_key(&stream_id), Ok)?;
         let event_id = id("event_id")?;
         let line = Self {
             number: place.line,
-            partition_key: key.map_or_else(|| keys.default_key(&stream_id), Ok)?,
+            partition_key: key,
+            input_key: key,
             transaction_id: id("transaction_id")?,
             version: fields
                 .get("stream_version")
@@ -110,7 +124,7 @@ impl EventLine {
                 .transpose()?,
             has_derived_id: event_id.is_none(),
             event: AppendEvent {
-                event_id: event_id.or_else(|| Some(place.derive_event_id(text))),
+                event_id: event_id.or_else(|| Some(place.derive_event_id())),
                 timestamp_ms: parse_timestamp(&fields)?,
                 payload: parse_bytes(&fields, ["payload", "payload_base64"])?,
                 metadata: parse_bytes(&fields, ["metadata", "metadata_base64"])?,
@@ -120,9 +134,13 @@ impl EventLine {
             kind,
             is_ordered: parse_bool(&fields, "ordered")?,
             position: parse_position(&fields),
+            marks: parse_marks(&fields)?,
         };
         if kind == LineKind::Erased && line.has_content() {
             return Err("an erased event cannot have a payload, metadata or tags".to_owned());
+        }
+        if line.position.is_none() {
+            format_hints::reject_bytea(&fields, &line.event.payload)?;
         }
         Ok(line)
     }
@@ -174,12 +192,19 @@ impl EventLine {
 }
 
 impl InputPosition<'_> {
-    fn derive_event_id(&self, text: &str) -> Uuid {
-        let nth = if self.nth == 0 { &[][..] } else { &self.nth.to_le_bytes() };
-        let line = self.line.to_le_bytes();
-        let hash = xxh3_128(&[text.as_bytes(), b"\n", &line, nth, self.source].concat());
-        uuid::Builder::from_custom_bytes(hash.to_be_bytes()).into_uuid()
+    /// The id must not depend on the content: it survives an erasure, and would confirm a guess.
+    fn derive_event_id(&self) -> Uuid {
+        hash_to_id(&[&self.nth.to_le_bytes(), self.source])
     }
+
+    /// Returns the id that releases up to 0.8.0 gave the object `text`, if it is the first on its line.
+    pub(super) fn former_event_id(&self, text: &[u8]) -> Uuid {
+        hash_to_id(&[text, b"\n", &self.line.to_le_bytes(), self.source])
+    }
+}
+
+fn hash_to_id(parts: &[&[u8]]) -> Uuid {
+    uuid::Builder::from_custom_bytes(xxh3_128(&parts.concat()).to_be_bytes()).into_uuid()
 }
 
 /// Formats a `serde_json` error, rewording its position, which is relative to the object rather than the file.
@@ -210,6 +235,14 @@ fn parse_kind(fields: &Fields<'_>) -> Result<LineKind, String> {
         }
         None => Ok(LineKind::Trimmed { before: parse_number("trimmed_before", json)? }),
     }
+}
+
+fn parse_marks(fields: &Fields<'_>) -> Result<DumpMarks, String> {
+    Ok(DumpMarks {
+        number: fields.get(NUMBER_FIELD).map(|it| parse_number(NUMBER_FIELD, it)).transpose()?,
+        is_end: parse_bool(fields, END_FIELD)?,
+        key_rule: string_field(fields, KEY_RULE_FIELD)?.and_then(|name| KeyRule::named(&name)),
+    })
 }
 
 fn parse_bool(fields: &Fields<'_>, name: &str) -> Result<bool, String> {
@@ -313,15 +346,20 @@ fn parse_bytes(fields: &Fields<'_>, [name, in_base64]: [&str; 2]) -> Result<Byte
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use sierradb_protocol::PartitionId;
     use sierradb_protocol::id::default_partition_key;
     use sierradb_protocol::reply::{EventFields, EventView};
-    use sierradb_protocol::{KeyRule, PartitionId};
 
     use super::*;
+    use crate::cli::tool::import::keys::ForeignKeys;
     use crate::serve::pubsub::json;
 
     const PLACE: InputPosition<'_> = InputPosition { source: b"a", line: 1, nth: 0 };
-    const KEYS: &KeyPolicy = &KeyPolicy { rule: Ok(KeyRule::WholeName), converts: false };
+    const KEYS: &KeyPolicy = &KeyPolicy {
+        rule: Ok(KeyRule::WholeName),
+        dumped_rule: None,
+        foreign: ForeignKeys::Refuse,
+    };
 
     fn parse(text: &str) -> Result<EventLine, String> {
         EventLine::parse(text.as_bytes(), PLACE, KEYS)
@@ -383,11 +421,9 @@ mod tests {
         let line = parse(text).unwrap();
         assert_eq!(line.partition_key, default_partition_key(b"user-123"));
         assert_eq!(parse(text), Ok(line.clone()), "the same again");
-        for other in [
-            InputPosition { line: 2, ..PLACE },
-            InputPosition { nth: 1, ..PLACE },
-            InputPosition { source: b"b", ..PLACE },
-        ] {
+        let other_content = parse(r#"{"stream_id":"s","event_name":"F","payload":1}"#).unwrap();
+        assert_eq!(other_content.event.event_id, line.event.event_id);
+        for other in [InputPosition { nth: 1, ..PLACE }, InputPosition { source: b"b", ..PLACE }] {
             let other = EventLine::parse(text.as_bytes(), other, KEYS).unwrap();
             assert_ne!(other.event.event_id, line.event.event_id);
         }

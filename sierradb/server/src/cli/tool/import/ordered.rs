@@ -2,7 +2,7 @@
 //!
 //! After `CLIENT ORDERED ON`, a single server gives pipelined appends rising positions, and refuses all that follow a
 //! refused one. But its buckets sync independently, so a crash or a full disk can lose an append and keep a later one.
-//! Nothing can be inserted before the later one, so the import reports such a *gap* before it fills it.
+//! Nothing can be inserted before the later one, so the import fails at such a *gap*, and leaves it open.
 
 use sierradb_protocol::command::{AnyCommand, ClientOrdered, EGet, Switch};
 use sierradb_protocol::{Command, ErrorCode, Value};
@@ -67,7 +67,7 @@ pub(in crate::cli::tool) fn interpret_failures(failures: &mut [Option<AppendFail
     may_overtake
 }
 
-/// Returns a warning if an ordered append is stored although an earlier one of `appends` is missing.
+/// Describes the gap if an ordered append is stored although an earlier one of `appends` is missing.
 pub(in crate::cli::tool) async fn find_gap(
     peer: &mut RespClient,
     appends: &[Append],
@@ -88,8 +88,7 @@ pub(in crate::cli::tool) async fn find_gap(
         Err(error) => return Err(error),
     }
     Ok(Some(format!(
-        "warning: line {} is stored but line {} is not, so ordered reads may differ from the file. For the exact order, \
-         stop this import and import into an empty database.",
+        "line {} is stored but line {} is not",
         later.line_number(),
         missing.line_number()
     )))

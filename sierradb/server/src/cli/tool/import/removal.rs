@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use indicatif::HumanCount;
 use sierradb::Feature;
 use sierradb_io::Io;
 use sierradb_protocol::command::{AnyCommand, EErase, EGet, ETrim};
@@ -17,6 +16,7 @@ use uuid::Uuid;
 
 use crate::base::limits::IMPORT_WINDOW;
 use crate::cli::tool::ServerArgs;
+use crate::cli::tool::import::json_splitter::LineError;
 use crate::cli::tool::import::missed_erasures::MissedErasures;
 use crate::cli::tool::import::{Append, EventLine, LineKind};
 use crate::cli::tool::import_policy::stream_key;
@@ -33,11 +33,6 @@ type Reply = Result<Value, RespError>;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RemovalError {
-    #[error(
-        "line {line}: {cause}; a trimmed stream needs a server of 0.6.0 or later and permission for ETRIM. Without them, make \
-         the dump without --trimmed and import it with --renumber, which changes the versions"
-    )]
-    CannotTrim { line: u64, cause: RespError },
     #[error("failed to trim the placeholders of trimmed events: {0}")]
     Trim(RespError),
     #[error("failed to erase the events that the file marks as erased: {0}")]
@@ -53,24 +48,16 @@ pub(in crate::cli::tool) struct PendingRemovals {
     erasures: Vec<(Uuid, Uuid)>,
 }
 
-/// The count of events that the input marks as erased but that remain ordinary empty events, because the server lacks
-/// `EERASE` or the user may not run it.
-#[derive(Debug, Clone)]
-pub(super) struct SkippedErasures {
-    events: usize,
-    cause: RespError,
-}
-
 /// Sends an import's `ETRIM` and `EERASE` commands, on a separate connection that is opened on first use.
 pub(super) struct Remover<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
     peer: Option<RespClient>,
     has_checked_trim: bool,
+    has_checked_erase: bool,
     /// The warnings that trimming and erasing will enable a feature flag. Each is cleared once it has been printed.
     trim_warning: Option<String>,
     erase_warning: Option<String>,
-    pub(super) unerased: Option<SkippedErasures>,
 }
 
 impl PendingRemovals {
@@ -89,17 +76,6 @@ impl PendingRemovals {
     }
 }
 
-impl SkippedErasures {
-    pub(super) fn warning(&self) -> String {
-        format!(
-            "warning: erased events are stored as ordinary empty events ({}): {}. To erase them, run the same import with \
-             permission for EERASE, on a server of 0.6.0 or later.",
-            HumanCount(self.events as u64),
-            self.cause
-        )
-    }
-}
-
 impl<'a> Remover<'a> {
     pub(super) fn new(io: &'a Io, server: &'a ServerArgs, info: &ServerInfo) -> Self {
         Self {
@@ -107,43 +83,58 @@ impl<'a> Remover<'a> {
             server,
             peer: None,
             has_checked_trim: false,
+            has_checked_erase: false,
             trim_warning: info.flag_warning("importing trimmed streams", Feature::Trim),
             erase_warning: info.flag_warning("importing erased events", Feature::Redaction),
-            unerased: None,
         }
     }
 
-    /// Checks that `ETRIM` is available if `appends` contain placeholders, and warns if importing them will enable a
-    /// feature flag. Call this before storing `appends`.
-    pub(super) async fn check_trim_support(
+    /// Returns an error for the first line that needs `ETRIM`, and the first that needs `EERASE`, if the server refuses
+    /// that command. The requests with which it asks remove nothing, and enable no feature flag.
+    pub(super) async fn check_permissions(
         &mut self,
         appends: &[Append],
         tell: PrintFn<'_>,
-    ) -> Result<(), RemovalError> {
-        let lines = || appends.iter().flat_map(|append| &append.lines);
-        if !self.has_checked_trim
-            && let Some(line) = lines().find(|line| line.is_placeholder())
-        {
-            // Probe for `ETRIM` support and permission. Trimming before version 0 removes nothing and enables no
-            // feature flag.
-            let replies = self.send_with_retry(&[trim_command(stream_key(line), 0)], tell).await;
-            match replies.map_err(RemovalError::Trim)?.pop() {
-                None | Some(Ok(_) | Err(RespError::Refused { code: ErrorCode::NotFound, .. })) => {}
-                Some(Err(cause)) => {
-                    return Err(RemovalError::CannotTrim { line: line.number, cause });
+    ) -> Result<Vec<LineError>, RespError> {
+        let mut faults = Vec::new();
+        for line in appends.iter().flat_map(|append| &append.lines) {
+            let (probe, remedy) = match line.kind {
+                LineKind::Trimmed { .. }
+                    if !std::mem::replace(&mut self.has_checked_trim, true) =>
+                {
+                    (
+                        trim_command(stream_key(line), 0),
+                        "a trimmed stream needs permission for ETRIM. Import as a user who has it, or dump with --no-trims and \
+                     import with --renumber, which changes the versions",
+                    )
                 }
-            }
-            self.has_checked_trim = true;
-            if let Some(warning) = self.trim_warning.take() {
-                tell(&warning);
+                LineKind::Erased if !std::mem::replace(&mut self.has_checked_erase, true) => {
+                    let mut unused_id = [0; 16];
+                    self.io.entropy().fill_secret(&mut unused_id);
+                    let mut erase = EErase::events([Uuid::from_bytes(unused_id)]);
+                    erase.partition_key = Some(line.partition_key);
+                    (
+                        AnyCommand::EErase(erase),
+                        "an erased event needs permission for EERASE. Import as a user who has it",
+                    )
+                }
+                _ => continue,
+            };
+            match self.send_with_retry(&[probe], tell).await?.pop() {
+                None | Some(Ok(_) | Err(RespError::Refused { code: ErrorCode::NotFound, .. })) => {}
+                Some(Err(cause)) => faults
+                    .push(LineError { line: line.number, cause: format!("{cause}; {remedy}") }),
             }
         }
-        if let Some(warning) =
-            self.erase_warning.take_if(|_| lines().any(|it| it.kind == LineKind::Erased))
-        {
-            tell(&warning);
-        }
-        Ok(())
+        Ok(faults)
+    }
+
+    /// Warns if importing `appends` will enable a feature flag.
+    pub(super) fn warn_of_flags(&mut self, appends: &[Append], tell: PrintFn<'_>) {
+        let lines = || appends.iter().flat_map(|append| &append.lines);
+        let trim = self.trim_warning.take_if(|_| lines().any(EventLine::is_placeholder));
+        let erase = self.erase_warning.take_if(|_| lines().any(|it| it.kind == LineKind::Erased));
+        trim.iter().chain(&erase).for_each(|warning| tell(warning));
     }
 
     pub(super) async fn remove(
@@ -175,7 +166,7 @@ impl<'a> Remover<'a> {
             if let Err(RespError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
                 by_key.extend(group.chunk_by(|one, next| one.0 == next.0));
             } else {
-                self.check_erasure(group.len(), reply)?;
+                reply?;
             }
         }
         for group in &by_key {
@@ -184,7 +175,7 @@ impl<'a> Remover<'a> {
             commands_by_key.push(AnyCommand::EErase(command));
         }
         let replies = self.send_with_retry(&commands_by_key, tell).await?;
-        by_key.iter().zip(replies).try_for_each(|(it, reply)| self.check_erasure(it.len(), reply))
+        replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
     /// Sorts `events` and removes the events that are already erased, because erasing them again could make the server
@@ -226,24 +217,6 @@ impl<'a> Remover<'a> {
         let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet { event_id }).into();
         let questions: Vec<AnyCommand> = events.iter().map(question).collect();
         self.send_with_retry(&questions, tell).await
-    }
-
-    /// Checks the reply to `EERASE`. If the command is unsupported or not permitted, the events are counted for a
-    /// warning instead of failing the import, because earlier releases could import such files without `EERASE`.
-    fn check_erasure(&mut self, events: usize, reply: Reply) -> Result<(), RespError> {
-        match reply {
-            Ok(_) => Ok(()),
-            Err(
-                cause @ RespError::Refused {
-                    code: ErrorCode::NoPerm | ErrorCode::Err | ErrorCode::InvalidArg,
-                    ..
-                },
-            ) => {
-                self.unerased.get_or_insert(SkippedErasures { events: 0, cause }).events += events;
-                Ok(())
-            }
-            Err(error) => Err(error),
-        }
     }
 
     /// Sends requests that are safe to repeat, and returns their replies. It fails after [`REPLY_TIMEOUT`] without progress.

@@ -1,4 +1,4 @@
-//! Reads the input of an import from a file or from stdin.
+//! The input of an import, which is read twice: a file, or a copy of stdin.
 
 use std::io::Read;
 use std::path::Path;
@@ -9,29 +9,31 @@ use sierradb_io::{DiskError, File, Io, OpenOptions};
 
 use crate::base::limits::IMPORT_READ_BYTES;
 use crate::cli::tool::import::InputError;
+use crate::cli::tool::import::spool::Spool;
 
 /// `ESPIPE`, the errno of a positioned read from a pipe.
 const ILLEGAL_SEEK: i32 = 29;
 
-pub(in crate::cli::tool) struct Source {
+#[derive(Clone)]
+pub(super) struct Source {
     pub(super) name: String,
     from: SourceKind,
     /// Bytes read so far.
     pub(super) position: u64,
-    /// The size of the file in bytes; 0 if unknown.
-    pub(in crate::cli::tool) len: u64,
+    /// The size of the input when it was opened. Bytes that are appended later would be unchecked, and are not read.
+    pub(super) len: u64,
 }
 
+#[derive(Clone)]
 enum SourceKind {
-    Stdin,
+    Stdin(Arc<Spool>),
     File(Arc<dyn File>),
 }
 
 impl Source {
-    pub(in crate::cli::tool) async fn open(io: &Io, name: &str) -> Result<Self, InputError> {
+    pub(super) async fn open(io: &Io, name: &str) -> Result<Self, InputError> {
         if name == "-" {
-            let name = "stdin".to_owned();
-            return Ok(Self { name, from: SourceKind::Stdin, position: 0, len: 0 });
+            return Self::copy_stdin(io).await;
         }
         let fault = |error: DiskError| match error.errno {
             Some(ILLEGAL_SEEK) => {
@@ -48,26 +50,45 @@ impl Source {
         Ok(Self { name: name.to_owned(), from: SourceKind::File(file), position: 0, len })
     }
 
-    /// Returns whether the input is stdin, where a read can block on the producer.
-    pub(super) fn is_stdin(&self) -> bool {
-        matches!(self.from, SourceKind::Stdin)
+    async fn copy_stdin(io: &Io) -> Result<Self, InputError> {
+        let (name, mut spool, mut chunk) = ("stdin".to_owned(), Spool::new(io), Vec::new());
+        loop {
+            chunk.clear();
+            let read = std::io::stdin().take(IMPORT_READ_BYTES as u64).read_to_end(&mut chunk);
+            read.map_err(|error| InputError::File {
+                file: name.clone(),
+                cause: error.to_string(),
+            })?;
+            spool.append(&chunk).await?;
+            if chunk.len() < IMPORT_READ_BYTES {
+                return Ok(Self {
+                    name,
+                    len: spool.len,
+                    from: SourceKind::Stdin(Arc::new(spool)),
+                    position: 0,
+                });
+            }
+        }
     }
 
-    /// Reads the next chunk, which is empty at the end of the input. On stdin it can block indefinitely.
+    /// Reads the next chunk, which is empty at the end of the input.
     pub(super) async fn read(&mut self) -> Result<BytesMut, InputError> {
-        let mut buffer = BytesMut::zeroed(IMPORT_READ_BYTES);
-        let count = match &self.from {
-            SourceKind::Stdin => std::io::stdin().lock().read(&mut buffer).map_err(|error| {
-                InputError::File { file: self.name.clone(), cause: error.to_string() }
-            })?,
+        let left = usize::try_from(self.len - self.position).unwrap_or(usize::MAX);
+        let len = left.min(IMPORT_READ_BYTES);
+        let chunk = match &self.from {
+            _ if len == 0 => return Ok(BytesMut::new()),
+            SourceKind::Stdin(spool) => spool.read(self.position, len).await?,
             SourceKind::File(file) => {
-                let (bytes, read) = file.read_at(buffer, self.position).await;
-                buffer = bytes;
-                read?
+                let (mut bytes, read) = file.read_at(BytesMut::zeroed(len), self.position).await;
+                bytes.truncate(read?);
+                bytes
             }
         };
-        buffer.truncate(count);
-        self.position += u64::try_from(count).unwrap_or(0);
-        Ok(buffer)
+        if chunk.is_empty() {
+            let cause = "the file has become shorter; wait until it is complete".to_owned();
+            return Err(InputError::File { file: self.name.clone(), cause });
+        }
+        self.position += chunk.len() as u64;
+        Ok(chunk)
     }
 }

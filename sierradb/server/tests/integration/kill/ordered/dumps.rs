@@ -12,6 +12,7 @@ use sierradb_io::sim::search_size;
 use crate::kill::fleet::{Unit, grown};
 use crate::kill::raw::Connection;
 use crate::process::{Outcome, READY, command, eventually, run_at};
+use crate::wire::harness::unmarked;
 
 const WRITERS: usize = 8;
 const DUMPS_PER_KILL: usize = 5;
@@ -72,7 +73,7 @@ fn check_continued_dumps(units: &mut [Unit]) {
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
     joined.push_str(&dump(addrs[0], &line).stdout);
-    let whole = dump(addrs[0], "dump --ordered").stdout;
+    let (joined, whole) = (unmarked(&joined), unmarked(&dump(addrs[0], "dump").stdout));
     let events = whole.lines().count();
     assert!(joined == whole, "the parts have {} of {events} events", joined.lines().count());
     let payloads = whole.split(r#""payload":""#).filter_map(|rest| rest.split('"').next());

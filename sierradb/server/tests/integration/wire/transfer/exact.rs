@@ -12,16 +12,20 @@ use uuid::Uuid;
 use super::{counted, dump, history, import, last_position, payloads, run, tool, try_dump};
 use crate::process::{BINARY, Outcome, TestDir, run_at, until};
 use crate::resp::{Fields, get, integer, items, read_value, request, text};
-use crate::wire::harness::{TestServer, connected};
+use crate::wire::harness::{TestServer, connected, unmarked};
 use crate::wire::keys::SINGLE;
 
-fn import_file(server: &TestServer, content: impl AsRef<[u8]>, flags: &[&str]) -> Outcome {
+pub(super) fn import_file(
+    server: &TestServer,
+    content: impl AsRef<[u8]>,
+    flags: &[&str],
+) -> Outcome {
     let dir = TestDir::new();
     dir.write("events", content);
     run(tool(server, &dir, &[&["import", "events"], flags].concat()), "")
 }
 
-fn streams(server: &TestServer) -> i64 {
+pub(super) fn streams(server: &TestServer) -> i64 {
     integer(&server.resp3().call("DBSIZE"))
 }
 
@@ -108,22 +112,22 @@ fn an_import_without_versions_keeps_the_order_of_a_stream_beside_another_writer(
 }
 
 #[test]
-fn a_dump_with_trims_fails_if_they_change_and_change_back_but_not_if_clients_append() {
+fn a_dump_with_trims_fails_only_if_a_concurrent_trim_or_its_undoing_changes_what_it_reads() {
     let append = "EWRITE * EVENT s E EVENT s E EVENT s E EVENT s E";
     // One request comes just before the dump reads the events, and one just after.
     let cases = [
         (["ETRIM s BEFORE 3", "ETRIM s UNDO"], 3),
         (["ETRIM s BEFORE 1", "ETRIM s UNDO"], 3),
-        (["PING", "ETRIM s BEFORE 2"], 3),
+        (["PING", "ETRIM s BEFORE 2"], 0),
         (["ETRIM s UNDO", "ETRIM s BEFORE 2"], 3),
         ([append, append], 0),
     ];
-    for flags in ["", " --ordered", " --stream s", " --prefix s"] {
+    for flags in ["", " --unordered", " --stream s --trimmed", " --prefix s"] {
         let (server, mut client) = connected();
         client.store("EWRITE * EVENT s E EVENT s E EVENT s E");
         for (requests, code) in cases {
             let [mut before, mut after] = requests.map(Some);
-            let outcome = run_intercepted(&server, &format!("dump --trimmed{flags}"), |words| {
+            let outcome = run_intercepted(&server, &format!("dump{flags}"), |words| {
                 let due = match words[0].as_str() {
                     "EPSCAN" | "ESCAN" | "EALL" | "EREAD" => before.take(),
                     "INFO" if before.is_none() => after.take(),
@@ -155,7 +159,7 @@ fn an_ordered_dump_includes_events_that_are_appended_while_it_looks_up_the_ends(
     let names = Vec::from_iter(history(&first.stdout).iter().map(|it| it["event_name"].clone()));
     assert_eq!(names, ["First", "Cause", "Effect"]);
     let rest = dump(&server, &["--ordered", "--after", last_position(&first)]);
-    assert_eq!(first.stdout + &rest, dump(&server, &["--ordered"]));
+    assert_eq!(unmarked(&(first.stdout + &rest)), unmarked(&dump(&server, &[])));
 }
 
 #[test]
@@ -179,7 +183,9 @@ fn a_dump_warns_of_what_its_filters_hide() {
     let (server, mut client) = connected();
     client.store("EAPPEND a E TIMESTAMP 9 PAYLOAD secret");
     client.store("EAPPEND a E TIMESTAMP 1");
-    let first = try_dump(&server, &["--ordered", "--until", "5"]).reports("--until has left out");
+    let said = try_dump(&server, &["--until", "5"]).reports("--until has left out").stderr;
+    assert!(!said.contains("last position: "), "{said}");
+    let first = try_dump(&server, &[]);
     let flags = ["--ordered", "--after", last_position(&first), "--prefix", "a"];
     dump(&server, &flags);
     client.call("EERASE STREAM a");
@@ -192,7 +198,7 @@ fn a_dump_warns_of_what_its_filters_hide() {
 #[test]
 fn a_dump_that_loses_its_server_has_whole_transactions_and_is_refused() {
     let mut old = with_transfers();
-    for words in [&["dump"][..], &["dump", "--ordered"], &["dump", "--prefix=a", "--prefix=b"]] {
+    for words in [&["dump"][..], &["dump", "--unordered"], &["dump", "--prefix=a", "--prefix=b"]] {
         let dumped = interrupted(tool(&old, "/".as_ref(), words), |_| old.restart());
         assert_whole_transfers(&dumped);
         let new = TestServer::start();
@@ -200,7 +206,7 @@ fn a_dump_that_loses_its_server_has_whole_transactions_and_is_refused() {
         assert_eq!(streams(&new), 0);
         let said = import(&new, &dumped, &[]).exits(3).reports("make the dump again").stderr;
         assert!(!said.contains("resume"), "{said}");
-        assert_whole_transfers(&dump(&new, &[]));
+        assert_eq!(streams(&new), 0);
     }
 }
 
@@ -210,8 +216,7 @@ fn a_killed_dump_is_refused() {
     let dumped = interrupted(tool(&old, "/".as_ref(), &["dump"]), |dump| dump.kill().unwrap());
     import_file(&new, &dumped, &[]).exits(3).reports("Nothing was imported");
     import(&new, &dumped, &[]).exits(3).reports("is not closed");
-    assert_whole_transfers(&dump(&new, &[]));
-    import(&new, "", &[]).exits(0).reports("the input has no events");
+    assert_eq!(streams(&new), 0);
 }
 
 #[test]
@@ -231,7 +236,7 @@ fn a_dump_that_runs_out_of_space_says_so() {
 }
 
 #[test]
-fn a_compressed_file_is_checked_first_and_a_pipe_reports_that_events_may_be_wrong() {
+fn a_compressed_file_is_checked_first_also_in_a_pipe() {
     let server = TestServer::start();
     let lines = counted(20, 1, |nth| (0, nth + 1_000)) + &" ".repeat(2 << 20);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::none());
@@ -245,13 +250,14 @@ fn a_compressed_file_is_checked_first_and_a_pipe_reports_that_events_may_be_wron
         assert_eq!(streams(&server), 0);
     }
     let piped = run(tool(&server, "/".as_ref(), &["import", "-"]), flipped).exits(3);
-    assert!(!piped.reports("the stored events may be wrong").stderr.contains("resume"));
+    piped.reports("Nothing was imported");
+    assert_eq!(streams(&server), 0);
     let skippable = b"\x50\x2A\x4D\x18\0\0\0\0".to_vec();
     import_file(&TestServer::start(), [skippable, zstd].concat(), &[]).exits(0).reports("20 new");
 }
 
 #[test]
-fn an_ordered_import_stops_at_a_repeated_id_or_warns_in_both_runs() {
+fn an_ordered_import_stops_at_a_repeated_id_or_fails_in_both_runs() {
     let file = |id| [line("orders", 0, 1), line("orders", 1, id), line("my-stream", 0, 3)].concat();
     for (config, rule, stored, is_reordered) in [
         ("", "-client|ordered", "1 new", false),
@@ -261,20 +267,26 @@ fn an_ordered_import_stops_at_a_repeated_id_or_warns_in_both_runs() {
         let server = TestServer::with(config);
         server.resp3().ok(&format!("ACL SETUSER default {rule}"));
         let first = import_file(&server, file(1), &[]).exits(3).reports("line 2: ").reports(stored);
-        for run in [first, import_file(&server, file(2), &[]).exits(0)] {
-            assert_eq!(run.stderr.contains("ordered reads may differ"), is_reordered, "{run:?}");
+        for run in
+            [first, import_file(&server, file(2), &[]).exits(if is_reordered { 3 } else { 0 })]
+        {
+            assert_eq!(run.stderr.contains("cannot be moved"), is_reordered, "{run:?}");
         }
     }
 }
 
 #[test]
-fn an_ordered_import_reports_a_gap_before_it_fills_it() {
+fn an_ordered_import_fails_at_a_gap_and_leaves_it_open() {
     let (lost, kept) = (line("orders", 0, 1), line("my-stream", 0, 2));
     let server = TestServer::start();
     import(&server, &kept, &[]).exits(0);
     let conflict = import_file(&server, line("other", 0, 3) + &line("my-stream", 0, 4), &[]);
-    assert!(!conflict.exits(3).stderr.contains("ordered reads may differ"));
-    import_file(&server, lost + &kept, &[]).exits(0).reports("line 2 is stored but line 1 is not");
+    assert!(!conflict.exits(3).stderr.contains("cannot be moved"));
+    let file = lost + &kept;
+    for _ in 0..2 {
+        import_file(&server, &file, &[]).exits(3).reports("line 2 is stored but line 1 is not");
+    }
+    import_file(&server, &file, &["--unordered"]).exits(0).reports("1 new");
 }
 
 #[test]
@@ -283,13 +295,13 @@ fn overlapping_ordered_dumps_are_no_gap() {
         String::from_iter(versions.map(|it| line("orders", it, it)))
     };
     let run = import_file(&TestServer::start(), lines(0..10) + &lines(5..15) + &lines(9..20), &[]);
-    assert!(!run.exits(0).reports("20 new").stderr.contains("ordered reads may differ"));
+    assert!(!run.exits(0).reports("20 new").stderr.contains("cannot be moved"));
 }
 
 #[test]
 fn a_dry_run_lists_each_bad_line_once_and_stores_nothing() {
     let server = TestServer::with("[append]\nmax_transaction_bytes = 4096");
-    import(&server, &line("old", 0, 100), &[]).exits(0);
+    import(&server, &(line("old", 0, 100) + &line("taken", 0, 99)), &[]).exits(0);
     let before = dump(&server, &[]);
     let lines = [
         (line("a", 0, 1), ""),
@@ -301,7 +313,7 @@ fn a_dry_run_lists_each_bad_line_once_and_stores_nothing() {
         (line("a", 8, 5), ""),
         (line("a", 8, 5), ""),
         (line("old", 1, 100), "already stored"),
-        (line("old", 0, 101), "already has other events"),
+        (line("taken", 0, 101), "already has other events"),
         (
             line("b", 0, 6).replace("d\":0", &format!("d\":{}", "1".repeat(5_000))),
             "larger than 4096",
@@ -314,10 +326,8 @@ fn a_dry_run_lists_each_bad_line_once_and_stores_nothing() {
         let matches = Vec::from_iter(errors.map(|it| it.contains(cause)));
         assert_eq!(matches, vec![true; cause.len().min(1)], "line {number}: {said}");
     }
-    let unsorted = [line("old", 2, 2), line("old", 1, 1), before.clone()].concat();
-    import(&server, &unsorted.replace("true", "false"), &["--dry-run"])
-        .exits(0)
-        .reports("events read: 3, errors: 0");
+    let longer = [before.clone(), line("old", 1, 1), line("old", 2, 2)].concat();
+    import(&server, &longer, &["--dry-run"]).exits(0).reports("events read: 4, errors: 0");
     assert_eq!(dump(&server, &[]), before);
 }
 
