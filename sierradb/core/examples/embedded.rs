@@ -5,7 +5,6 @@
 //! ```
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a standalone program")]
 
-use sierradb::id::default_partition_key;
 use sierradb::{Database, EventData, StreamId};
 
 #[tokio::main]
@@ -20,7 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{user} has {} events", history.len());
 
     // Follow the stream from its next version. Another task appends through a clone of the database.
-    let key = default_partition_key(user.as_bytes());
+    let key = db.stream_key(&user).await?;
     let mut follower = db.follow_stream(user.clone(), key, history.len().try_into()?);
     let (writer, event) = (db.clone(), EventData::new("LoggedOut", "{}"));
     tokio::spawn(async move { writer.append(&user, event).await }).await??;

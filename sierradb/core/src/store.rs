@@ -93,8 +93,6 @@ pub(crate) struct Store {
     compress_after_ns: Arc<AtomicU64>,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) is_closing: AtomicBool,
-    /// Whether an append has been logged whose default key is not that of the key rule.
-    pub(crate) has_warned_of_key: AtomicBool,
     stop: Shutdown,
     writers: Vec<Task>,
     helpers: Vec<Task>,
@@ -227,7 +225,6 @@ impl Store {
             compress_after_ns,
             reserve,
             is_closing: AtomicBool::new(false),
-            has_warned_of_key: AtomicBool::new(false),
             stop,
             writers,
             helpers,

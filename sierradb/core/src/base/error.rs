@@ -194,6 +194,21 @@ pub enum ReadError {
     /// The partition id is out of range.
     #[error("partition {partition_id} does not exist: this database has partitions 0 to {last}")]
     NoSuchPartition { partition_id: u16, last: u16 },
+    /// A server has trimmed the beginning of the stream, so its remaining events would give a wrong state.
+    #[error(
+        "stream {stream_id} is trimmed before version {first_version}; undo the trim with a server, or get the remaining events with `read_stream`"
+    )]
+    Trimmed { stream_id: StreamId, first_version: u64 },
+    /// A [`Follower`](crate::Follower) has reached events that a server has trimmed. It can continue after them.
+    #[error(
+        "{count} events to follow in partition {partition_id} are trimmed; call `next` again to continue without them"
+    )]
+    PassedTrimmed { partition_id: u16, count: u64 },
+    /// The id names two streams, so a call without a key cannot choose.
+    #[error(
+        "stream {stream_id} exists under the key {rule_key} of the key rule and under the key {whole_name_key}; choose one with `read_stream` and `append_events`"
+    )]
+    TwoStreams { stream_id: StreamId, rule_key: Uuid, whole_name_key: Uuid },
     /// The database was closed.
     #[error("the database was closed; no more events will be delivered")]
     Closed,

@@ -261,16 +261,18 @@ impl Transaction {
         Ok(made)
     }
 
-    /// Builds a transaction on one stream, with the partition key, ids and timestamps that the server uses for an
-    /// `EAPPEND` without options.
+    /// Builds a transaction on one stream, with the ids and timestamps that the server uses for an `EAPPEND` without
+    /// options. The partition key is `key`, or else the hash of the whole stream id.
     pub(crate) fn for_stream(
         io: &Io,
         stream_id: &StreamId,
+        key: Option<Uuid>,
         mut expected: ExpectedVersion,
         events: impl IntoIterator<Item = EventData>,
     ) -> Result<Self, InvalidTransaction> {
-        let key = DefaultKey::of(stream_id);
-        let hash = uuid_to_partition_hash(key.partition_key);
+        let has_default_key = key.is_none();
+        let key = key.unwrap_or_else(|| default_partition_key(stream_id.as_bytes()));
+        let hash = uuid_to_partition_hash(key);
         let mut drafts = Vec::new();
         for EventData { event_name, payload, metadata, event_id } in events {
             drafts.push(EventDraft {
@@ -286,7 +288,7 @@ impl Transaction {
                 extensions: Bytes::new(),
             });
         }
-        Ok(Self { is_detached: true, ..Self::with_default_key(&key, drafts)? })
+        Ok(Self { is_detached: true, has_default_key, ..Self::from_drafts(key, key, drafts)? })
     }
 
     /// Whether the transaction's partition key is the default key of `stream_id`.

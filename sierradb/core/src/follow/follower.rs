@@ -6,7 +6,9 @@ use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
 
 use crate::base::error::ReadError;
-use crate::base::event::{EventRecord, ReadRange};
+use crate::base::event::{EventBatch, EventRecord, ReadRange};
+use crate::base::features::Feature;
+use crate::base::id::default_partition_key;
 use crate::follow::{Source, Sources, Subject};
 use crate::store::database::Database;
 
@@ -15,17 +17,20 @@ const BATCH_EVENTS: usize = 256;
 /// A subscription to a stream or to all partitions. It delivers stored events, then each new one as soon as it is
 /// durable.
 ///
-/// The events of each stream or partition arrive in order and without duplicates. The only gaps are trimmed events. At
-/// most one batch is buffered, so a slow reader continues from disk.
+/// The events of each stream or partition arrive in order and without duplicates. The only gaps are trimmed events,
+/// which [`Follower::next`] reports. At most one batch is buffered, so a slow reader continues from disk.
 #[derive(Debug)]
 pub struct Follower {
     database: Database,
     sources: Sources,
     ready: VecDeque<EventRecord>,
+    /// The followed stream and its first version, while its partition is still to be looked up.
+    unplaced: Option<(StreamId, u64)>,
 }
 
 impl Database {
     /// Follows a stream from `version` on, inclusive. `partition_key` is the one that its events were appended with.
+    /// The hash of the whole stream id and the key of the key rule both stand for [`Database::stream_key`].
     pub fn follow_stream(
         &self,
         stream_id: StreamId,
@@ -33,7 +38,11 @@ impl Database {
         version: u64,
     ) -> Follower {
         let partition = self.partition_of_key(partition_key);
-        Follower::new(self, vec![Source::new(partition, Subject::Stream(stream_id), version)])
+        let name = stream_id.as_bytes();
+        let defaults = [default_partition_key(name), self.key_rule().key_of(name)];
+        let unplaced = defaults.contains(&partition_key).then(|| (stream_id.clone(), version));
+        let source = Source::new(partition, Subject::Stream(stream_id), version);
+        Follower { unplaced, ..Follower::new(self, vec![source]) }
     }
 
     /// Follows all partitions, each from the sequence `start(partition)`, inclusive. A projection can resume by saving
@@ -48,14 +57,21 @@ impl Database {
 impl Follower {
     fn new(database: &Database, sources: Vec<Source>) -> Self {
         let (database, sources) = (database.clone(), Sources::new(sources));
-        Self { database, sources, ready: VecDeque::new() }
+        Self { database, sources, ready: VecDeque::new(), unplaced: None }
     }
 
     /// Waits for the next event. Cancel-safe.
     ///
     /// # Errors
     /// Fails with [`ReadError`] after all readable events have been delivered. Calling it again retries the read.
+    /// After [`ReadError::PassedTrimmed`], the next call continues without the trimmed events.
     pub async fn next(&mut self) -> Result<EventRecord, ReadError> {
+        if let Some((stream_id, version)) = &self.unplaced {
+            let partition =
+                self.database.partition_of_key(self.database.stream_key(stream_id).await?);
+            let source = Source::new(partition, Subject::Stream(stream_id.clone()), *version);
+            (self.sources, self.unplaced) = (Sources::new(vec![source]), None);
+        }
         let feed = self.database.watch_all();
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -72,19 +88,38 @@ impl Follower {
                     () = self.database.wait_closed() => return Err(ReadError::Closed),
                 }
             };
-            let Source { partition, subject, next, .. } = turn.source();
-            let range = ReadRange::from(*next, BATCH_EVENTS);
-            let read = match subject {
-                Subject::Stream(id) => self.database.read_stream(*partition, id, range).await,
-                Subject::Partition => self.database.read_partition(*partition, range).await,
-            };
-            match read {
-                Ok(batch) => {
-                    turn.delivered(&batch);
+            let (partition_id, start) = (turn.source().partition.get(), turn.source().next);
+            match read_batch(&self.database, turn.source()).await {
+                Ok((batch, next)) => {
+                    turn.passed(next, batch.has_more);
+                    let count = next - start - batch.events.len() as u64;
                     self.ready = batch.events.into();
+                    if count > 0 {
+                        return Err(ReadError::PassedTrimmed { partition_id, count });
+                    }
                 }
                 Err(error) => turn.failed(error),
             }
         }
     }
+}
+
+/// Returns the next events of `source`, and the position after them and after any trimmed events at its end.
+async fn read_batch(database: &Database, source: &Source) -> Result<(EventBatch, u64), ReadError> {
+    let Source { partition, subject, next, .. } = source;
+    // Look up the end first, because an event that is appended after the read must not count as trimmed.
+    let last = match subject {
+        _ if !database.features().contains(Feature::Trim) => Ok(None),
+        Subject::Stream(id) => database.stream_version(*partition, id).await,
+        Subject::Partition => database.partition_sequence(*partition),
+    };
+    let range = ReadRange::from(*next, BATCH_EVENTS);
+    let batch = match subject {
+        Subject::Stream(id) => database.read_stream(*partition, id, range).await,
+        Subject::Partition => database.read_partition(*partition, range).await,
+    }?;
+    // If corruption hides the end, a later read reports it.
+    let end = last.ok().flatten().filter(|_| !batch.has_more).map_or(0, |last| last + 1);
+    let next = source.next_after(&batch).max(end);
+    Ok((batch, next))
 }

@@ -282,6 +282,9 @@ fn add_context(error: ReadError, source: ScanSource<'_>, position: u64) -> ReadE
         | ReadError::NoSuchPartition { .. }
         | ReadError::NoLeader { .. }
         | ReadError::Unsettled { .. }
+        | ReadError::Trimmed { .. }
+        | ReadError::PassedTrimmed { .. }
+        | ReadError::TwoStreams { .. }
         | ReadError::Closed => error,
     }
 }

@@ -34,7 +34,7 @@ use crate::base::feed::{Watch, WatchAll};
 use crate::base::id::default_partition_key;
 use crate::base::options::DatabaseOptions;
 use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats};
-use crate::base::transaction::{Arrival, EventData, Transaction};
+use crate::base::transaction::{Arrival, EventData, EventDraft, Transaction};
 use crate::bucket::find_event;
 use crate::bucket::state::Bucket;
 use crate::directory::manifest::Manifest;
@@ -93,7 +93,7 @@ impl Database {
     /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
     /// disk when this returns.
     ///
-    /// The stream has its [default partition key](crate::id::default_partition_key), as with an `EAPPEND` without options.
+    /// The stream has the key that [`Database::stream_key`] returns.
     ///
     /// # Errors
     /// [`AppendError::Invalid`] if the event name is empty or too long; otherwise as [`Database::append_events`].
@@ -117,37 +117,73 @@ impl Database {
         expected: ExpectedVersion,
         events: impl IntoIterator<Item = EventData>,
     ) -> Result<AppendResult, AppendError> {
-        let (rule, name) = (self.key_rule(), stream_id.as_bytes());
-        if rule != KeyRule::default()
-            && rule.key_of(name) != default_partition_key(name)
-            && !self.store.has_warned_of_key.swap(true, Ordering::Relaxed)
-        {
-            tracing::warn!(
-                "this database has the key rule {}, which `append` ignores, so a server's conditions and appends will miss this stream; use `append_events` with the key of `key_rule().key_of`",
-                rule.name()
-            );
-        }
-        let transaction = Transaction::for_stream(&self.store.io, stream_id, expected, events)?;
-        self.begin_append(transaction).await
+        let key = match self.key_rule() {
+            KeyRule::WholeName => None,
+            _ => Some(Box::pin(self.stream_key(stream_id)).await.map_err(AppendError::Read)?),
+        };
+        let io = &self.store.io;
+        self.begin_append(Transaction::for_stream(io, stream_id, key, expected, events)?).await
     }
 
-    /// Reads a whole stream into memory, oldest event first. A stream that does not exist has no events. Like all reads, this
-    /// skips events that a server has trimmed, so the first version can be above 0.
+    /// Returns the partition key with which [`Database::append`] and [`Database::load_stream`] address a stream.
     ///
-    /// This looks in the partition of the stream's default partition key, where [`Database::append`] writes. Use
-    /// [`Database::read_stream`] for a stream with a custom key, or to read a long stream in pages.
+    /// That is the key of the database's [key rule](Database::key_rule), as with an `EAPPEND` without options. But a
+    /// stream that exists only under the [hash of its whole id](crate::id::default_partition_key) keeps that key.
     ///
     /// # Errors
-    /// [`ReadError`] if any event of the stream cannot be read. A partial stream is never returned.
+    /// [`ReadError::TwoStreams`] if the stream exists under both keys, or another [`ReadError`] if a read fails.
+    pub async fn stream_key(&self, stream_id: &StreamId) -> Result<Uuid, ReadError> {
+        let (rule, name) = (self.key_rule(), stream_id.as_bytes());
+        let rule_key = rule.key_of(name);
+        if rule.text(name) == name {
+            return Ok(rule_key);
+        }
+        let whole_name_key = default_partition_key(name);
+        if !self.has_stream(stream_id, whole_name_key).await? {
+            Ok(rule_key)
+        } else if self.has_stream(stream_id, rule_key).await? {
+            Err(ReadError::TwoStreams { stream_id: stream_id.clone(), rule_key, whole_name_key })
+        } else {
+            Ok(whole_name_key)
+        }
+    }
+
+    /// Whether the stream exists under `key`, even if all of its events are trimmed.
+    async fn has_stream(&self, stream_id: &StreamId, key: Uuid) -> Result<bool, ReadError> {
+        let partition = self.partition_of_key(key);
+        let Some(last) = self.stream_version(partition, stream_id).await? else { return Ok(false) };
+        let all = Self { showing: ReadMode::WithTrimmed, ..self.clone() };
+        let page = all.read_stream(partition, stream_id, ReadRange::from(last, 1)).await?;
+        Ok(page.events.first().is_some_and(|event| event.partition_key == key))
+    }
+
+    /// Reads a whole stream into memory, oldest event first. A stream that does not exist has no events.
+    ///
+    /// This looks under [`Database::stream_key`], where [`Database::append`] writes. Use [`Database::read_stream`] for
+    /// a stream with a custom key, or to read a long stream in pages.
+    ///
+    /// # Errors
+    /// [`ReadError::Trimmed`] if a server has trimmed the stream, or another [`ReadError`] if any of its events cannot
+    /// be read. A partial stream is never returned.
     pub async fn load_stream(&self, stream_id: &StreamId) -> Result<Vec<EventRecord>, ReadError> {
-        let partition = self.partition_of_key(default_partition_key(stream_id.as_bytes()));
+        let partition = self.partition_of_key(self.stream_key(stream_id).await?);
+        let mut end = 0;
+        if self.features().contains(Feature::Trim) {
+            end = self.stream_version(partition, stream_id).await?.map_or(0, |last| last + 1);
+        }
         let mut events: Vec<EventRecord> = Vec::new();
         // A read stops at its size limit, or before a corrupt event. In the second case the next read fails.
         loop {
             let next = events.last().map_or(0, |event| event.stream_version + 1);
             let range = ReadRange::from(next, usize::MAX);
             if !self.visit_stream(partition, stream_id, range, &mut events).await?.has_more {
-                return Ok(events);
+                break;
+            }
+        }
+        match events.last().map_or(end, |last| last.stream_version + 1 - events.len() as u64) {
+            0 => Ok(events),
+            first_version => {
+                Err(ReadError::Trimmed { stream_id: stream_id.clone(), first_version })
             }
         }
     }
@@ -158,12 +194,29 @@ impl Database {
     /// [`AppendResult::duplicate`] set.
     ///
     /// # Errors
-    /// [`AppendError`]. After [`AppendError::OutcomeUnknown`] the events may or may not be stored.
+    /// [`AppendError`]. After [`AppendError::OutcomeUnknown`] the events may or may not be stored. Under the key rule
+    /// `single`, a new stream with another key than the rule's gets [`AppendError::KeyMismatch`].
     pub async fn append_events(
         &self,
         transaction: Transaction,
     ) -> Result<AppendResult, AppendError> {
+        if self.key_rule() == KeyRule::Single && !transaction.is_note() {
+            Box::pin(self.check_single_key(&transaction)).await?;
+        }
         self.begin_append(transaction).await
+    }
+
+    /// Refuses to create a stream that the conditions and appends of a server with the key rule `single` would miss.
+    async fn check_single_key(&self, transaction: &Transaction) -> Result<(), AppendError> {
+        let (expected, got) = (KeyRule::Single.key_of(b""), transaction.partition_key);
+        for EventDraft { stream_id, .. } in transaction.events.iter().filter(|_| got != expected) {
+            let version = self.stream_version(self.partition_of_key(got), stream_id).await;
+            if version.map_err(AppendError::Read)?.is_none() {
+                let stream_id = stream_id.clone();
+                return Err(AppendError::KeyMismatch { stream_id, expected, got });
+            }
+        }
+        Ok(())
     }
 
     /// Queues a transaction immediately and returns a future of its result. Use this to pipeline appends.
@@ -218,7 +271,8 @@ impl Database {
         Ok(places)
     }
 
-    /// Reads a range of versions from a stream. [`Database::partition_of_key`] gives the partition.
+    /// Reads a range of versions from a stream, without those that a server has trimmed.
+    /// [`Database::partition_of_key`] gives the partition.
     ///
     /// # Errors
     /// [`ReadError`] if the first event of the range cannot be read. If a later one is corrupt, the batch ends before it and
