@@ -158,6 +158,12 @@ pub enum Refusal {
         describe_first_event(.first.as_deref())
     )]
     DuplicateEvent { event_id: Uuid, partition: PartitionId, first: Option<Box<FirstEvent>> },
+    #[error(
+        "event id {event_id} is already used in partition {partition} by an event that was erased or trimmed, so no request can be compared with it. A new write needs a new id"
+    )]
+    RemovedEvent { event_id: Uuid, partition: PartitionId },
+    #[error("the client has closed this connection and repeated the append on another")]
+    RepeatedElsewhere,
     #[error("event id {event_id} appears twice in this transaction")]
     RepeatedEvent { event_id: Uuid },
     #[error(transparent)]
@@ -328,6 +334,11 @@ pub enum Refusal {
     )]
     TrimBeyondEnd { before: u64, last: u64 },
     #[error(
+        "nothing was trimmed, because these consumer groups have not processed the events: {}. Start their workers or retry their parked streams, or add FORCE to make them miss the events",
+        .groups.join(", ")
+    )]
+    TrimHeld { groups: Vec<String> },
+    #[error(
         "bucket {bucket} has too many erased events that are not overwritten yet: repeat the command later to finish it"
     )]
     ErasureBacklog { bucket: u16 },
@@ -434,7 +445,9 @@ impl Refusal {
             Self::WrongLogin => ErrorCode::WrongPass,
             Self::NotLoggedIn | Self::HelloNotLoggedIn => ErrorCode::NoAuth,
             Self::WrongVersion { .. } | Self::ConditionFailed { .. } => ErrorCode::WrongVer,
-            Self::DuplicateEvent { .. } | Self::RepeatedEvent { .. } => ErrorCode::DupEvent,
+            Self::DuplicateEvent { .. }
+            | Self::RemovedEvent { .. }
+            | Self::RepeatedEvent { .. } => ErrorCode::DupEvent,
             Self::NoSuchPartition(_)
             | Self::TransactionTooLarge { .. }
             | Self::TooManyEvents { .. }
@@ -473,6 +486,8 @@ impl Refusal {
             | Self::RetryOutOfRange { .. }
             | Self::AmbiguousEvent { .. }
             | Self::TrimBeyondEnd { .. }
+            | Self::TrimHeld { .. }
+            | Self::RepeatedElsewhere
             | Self::CommandUnsupported { .. }
             | Self::TooManyRules { .. }
             | Self::Invalid { .. }

@@ -13,7 +13,7 @@ use super::error::Error;
 use super::event::{self, Event, RawEvent};
 use super::filter;
 use super::limits::{PAGE_EVENTS, POLL_INTERVAL, READ_BLOCK_TIME};
-use super::scan::{is_other_key, stream_key};
+use super::scan::{is_hidden, is_other_key, stream_key};
 use super::session::{BoxFuture, KeyedSession, SendOptions, Session, words};
 use crate::group::milliseconds;
 use crate::system;
@@ -219,14 +219,22 @@ impl ReadCursor {
         };
         let words = words!["ESCAN", stream, range, scope.key_arguments(), "COUNT", PAGE_EVENTS];
         let reply = scope.request(words, stream).await?;
+        let page = TaggedBatch::read(&reply)?;
+        let mut ahead = Fields::of(&reply)?.get("ahead").and_then(Value::number::<u64>).ok();
+        // The server may have looked at the stream of another key.
         if self.follows
-            && let Ok(next) = Fields::of(&reply)?.get("ahead").and_then(Value::number::<u64>)
+            && self.partition_key.is_none()
+            && self.cursor.as_deref().is_some_and(|start| start != "0")
+            && page.events.first().is_none_or(|it| is_other_key(scope, it.partition_key))
+            && is_hidden(scope, stream).await?
         {
+            ahead = Some(0);
+        }
+        if let Some(next) = ahead.filter(|_| self.follows) {
             return Err(Error::invalid(format!(
                 "the next version of stream {stream:?} is {next}, so following it from a later one would skip events: check where the start comes from"
             )));
         }
-        let page = TaggedBatch::read(&reply)?;
         if page.events.first().is_some_and(|it| is_other_key(scope, it.partition_key)) {
             self.is_at_end = true;
             return Ok(Vec::new());

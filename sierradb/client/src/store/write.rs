@@ -174,9 +174,9 @@ fn is_same_event(
     event: &EncodedEvent,
     is_same_data: &IsSameData<'_>,
 ) -> bool {
-    // The server does not compare erased content either.
+    // Erased content cannot be compared.
     scope.session.types.families().are_related(&stored.event_type, &event.event_type)
-        && stored.data.as_ref().is_none_or(|payload| {
+        && stored.data.as_ref().is_some_and(|payload| {
             BTreeSet::from_iter(&stored.tags) == BTreeSet::from_iter(&event.tags)
                 && Metadata::is_same(&stored.metadata, &event.metadata)
                 && (stored.event_type == event.event_type && *payload == event.payload

@@ -7,7 +7,8 @@
 //! Invariants:
 //! - The comparison covers the partition key, the number of events, and each event's id, stream, name, payload,
 //!   metadata and extensions. Expected versions are not compared.
-//! - The content of a redacted event is not compared, because the outcome would confirm a guess.
+//! - A transaction with an erased or permanently trimmed event matches nothing. Its content is unknown, so a retry
+//!   cannot be told from a new write, which must not get a receipt.
 //! - A timestamp is compared only if the retry supplies one. The original must then have supplied the same one.
 
 use sierradb_io::MutantFlag;
@@ -63,7 +64,8 @@ pub(crate) fn compare_stored(
         let same = event.event_id == draft.event_id
             && event.stream_id == draft.stream_id.as_bytes()
             && event.name == draft.event_name.as_bytes()
-            && (event.flags.contains(EventFlags::REDACTED) || has_same_content)
+            && !event.flags.contains(EventFlags::REDACTED)
+            && has_same_content
             && !(bugs.compares_salt.is_on() && event.salt.is_some())
             && is_same_timestamp(draft, stored_time);
         if !same {

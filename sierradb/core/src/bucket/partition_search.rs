@@ -58,7 +58,8 @@ impl Bucket {
         let search = earliest.key.clone().into_iter().fold(search, Search::with_key);
         let work = self.io.knob(site!("search.condition_work"), CONDITION_WORK, 16);
         let range = ReadRange::from(earliest.start, 1);
-        let found = self.search(partition, ReadMode::Visible, &search, range, work).await?;
+        // A trim does not undo an event, so it must not free a unique name.
+        let found = self.search(partition, ReadMode::WithTrimmed, &search, range, work).await?;
         let result = |need: &ConditionSearch| match found.events.first() {
             Some(event) if violates_condition(event, need) => {
                 SearchOutcome::Match(event.partition_sequence)

@@ -10,7 +10,7 @@ import { decodeMaps, decodeRow, NAMES, type EventMap, type Page, type Row } from
 import { FILTER, filterWords } from "./filter.js";
 import { BLOCK_MS, PAGE_EVENTS, POLL_MS } from "./limits.js";
 import type { Text } from "./link.js";
-import { scan, streamKey } from "./scan.js";
+import { isHidden, scan, streamKey } from "./scan.js";
 import type { Event, Filter, OrderedEvent, ReadOptions, Word } from "./types.js";
 
 const OPTIONS = ["backward", "follow", "signal"] as const;
@@ -108,6 +108,8 @@ export function read(scope: Scope, stream: string, options: ReadOptions & { star
     if (isAtEnd) await waitForEvent();
     const span = backward ? ["-", next, "REV"] : [next, "+"];
     const page = await scan<Row>(scope, stream, [...span, "COUNT", PAGE_EVENTS], NAMES, signal);
+    // The server may have looked at the stream of another key.
+    if (follow && next && !page.events.length && !partitionKey && (await isHidden(scope, stream))) page.ahead = 0;
     check(
       !follow || page.ahead === undefined,
       `the next version of stream '${stream}' is ${page.ahead}, so following it from ${next} would skip events: ` +

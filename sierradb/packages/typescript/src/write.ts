@@ -120,7 +120,7 @@ async function hasEvents({ client, key }: Scope, stream: string, reply: WriteRep
 
 function isSame(types: EventTypes, [, type, , , , , , metadata, payload, tags]: Row, event: Encoded): boolean {
   if (types.newest(`${type}`) !== types.newest(event.type)) return false;
-  if (!payload) return true; // The server does not compare erased content either.
+  if (!payload) return false; // Erased content cannot be compared.
   if (!isDeepStrictEqual(new Set(tags?.map(String)), new Set(event.tags))) return false;
   const untraced = (bytes: Buffer | null): object => ({ ...decodeMetadata(bytes), traceparent: "", tracestate: "" });
   if (!isDeepStrictEqual(untraced(metadata), untraced(Buffer.from(event.metadata)))) return false;

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::args::{Args, Upper};
-use crate::command::arguments::{STREAM_ID, STREAM_KEY, parse_bounded, take_key};
+use crate::command::arguments::{STREAM_ID, STREAM_KEY, parse_bounded, set_flag_once, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
@@ -29,6 +29,7 @@ pub(super) const SPEC: Spec = Spec {
                 Argument::token("UNDO", "undo"),
             ]),
         ),
+        Argument::token("FORCE", "force").optional(),
         STREAM_KEY,
     ],
     parse_any: Some(ETrim::parse),
@@ -43,6 +44,8 @@ pub struct ETrim {
     pub stream_id: StreamId,
     /// Whether to trim or to undo trims.
     pub action: TrimAction,
+    /// Whether to trim even events that a consumer group has not processed. It has no effect on an undo.
+    pub is_forced: bool,
     /// The partition key, or `None` for the stream's default key.
     pub partition_key: Option<Uuid>,
 }
@@ -59,12 +62,23 @@ pub enum TrimAction {
 impl ETrim {
     /// Creates a request that trims the stream's events before `version`.
     pub fn before(stream_id: StreamId, version: u64) -> Self {
-        Self { stream_id, action: TrimAction::Before(version), partition_key: None }
+        Self {
+            stream_id,
+            action: TrimAction::Before(version),
+            is_forced: false,
+            partition_key: None,
+        }
     }
 
     /// Creates a request that restores the stream's trimmed events whose grace period has not ended.
     pub fn undo(stream_id: StreamId) -> Self {
-        Self { stream_id, action: TrimAction::Undo, partition_key: None }
+        Self { stream_id, action: TrimAction::Undo, is_forced: false, partition_key: None }
+    }
+
+    /// Trims even events that a consumer group has not processed. The group never gets them.
+    #[must_use]
+    pub fn force(self) -> Self {
+        Self { is_forced: true, ..self }
     }
 
     /// Sets the partition key.
@@ -74,9 +88,9 @@ impl ETrim {
     }
 
     fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        const OPTIONS: &[&str] = &["BEFORE", "UNDO", "KEY", "PARTITION_KEY"];
+        const OPTIONS: &[&str] = &["BEFORE", "UNDO", "FORCE", "KEY", "PARTITION_KEY"];
         let stream_id = args.stream_id()?;
-        let (mut action, mut partition_key) = (None, None);
+        let (mut action, mut is_forced, mut partition_key) = (None, false, None);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
                 b"BEFORE" | b"UNDO" if action.is_some() => return Err(ParseError::TrimAction),
@@ -85,12 +99,13 @@ impl ETrim {
                         Some(TrimAction::Before(parse_bounded(args, "BEFORE", 0, POSITION_MAX)?));
                 }
                 b"UNDO" => action = Some(TrimAction::Undo),
+                b"FORCE" => set_flag_once(&mut is_forced, "FORCE")?,
                 b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
         let action = action.ok_or(ParseError::TrimAction)?;
-        Ok(AnyCommand::ETrim(Self { stream_id, action, partition_key }))
+        Ok(AnyCommand::ETrim(Self { stream_id, action, is_forced, partition_key }))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -99,6 +114,7 @@ impl ETrim {
             TrimAction::Before(version) => words.option("BEFORE", Some(version)),
             TrimAction::Undo => words.keyword("UNDO"),
         }
+        words.flag("FORCE", self.is_forced);
         words.option("PARTITION_KEY", self.partition_key);
     }
 }
@@ -109,7 +125,7 @@ mod tests {
 
     #[test]
     fn etrim_before_and_undo_round_trip() {
-        for line in ["ETRIM UNDO BEFORE 0", &format!("ETRIM a UNDO PARTITION_KEY {KEY}")] {
+        for line in ["ETRIM UNDO BEFORE 0 FORCE", &format!("ETRIM a UNDO PARTITION_KEY {KEY}")] {
             assert_eq!(parsed_any(line).to_args(), words(line));
         }
     }

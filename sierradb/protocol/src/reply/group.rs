@@ -40,7 +40,7 @@ pub fn write_group_batch_head<S: Sink + ?Sized>(
     tries: u32,
     events: usize,
 ) {
-    GroupBatchView { delivery, next, tries, events, lane: None }.write(sink, |_| {});
+    GroupBatchView { delivery, next, tries, events, lane: None, trimmed: 0 }.write(sink, |_| {});
 }
 
 /// The fields of a reply to `EGROUP READ`, as the server writes them.
@@ -54,12 +54,14 @@ pub struct GroupBatchView {
     pub events: usize,
     /// The lane, if the group has several.
     pub lane: Option<u8>,
+    /// The number of trimmed events that the group has passed for this batch.
+    pub trimmed: u64,
 }
 
 impl GroupBatchView {
     /// Writes the reply, with the events that `write_events` writes.
     pub fn write<S: Sink + ?Sized>(self, sink: &mut S, write_events: impl FnOnce(&mut S)) {
-        sink.map(5 + usize::from(self.lane.is_some()));
+        sink.map(5 + usize::from(self.lane.is_some()) + usize::from(self.trimmed > 0));
         write_number(sink, "partition", self.delivery.partition.get());
         write_number(sink, "delivery", self.delivery.number);
         write_number(sink, "next", self.next);
@@ -69,6 +71,9 @@ impl GroupBatchView {
         write_events(sink);
         if let Some(lane) = self.lane {
             write_number(sink, "lane", lane);
+        }
+        if self.trimmed > 0 {
+            write_number(sink, "trimmed", self.trimmed);
         }
     }
 }

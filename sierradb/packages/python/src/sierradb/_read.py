@@ -15,7 +15,7 @@ from ._errors import Invalid, Unavailable
 from ._events import POSITION, Row, check_stream, decode_maps, decode_row
 from ._filter import Filter, Match, alternatives, joined
 from ._log import log
-from ._scan import scan, stream_key
+from ._scan import is_hidden, scan, stream_key
 from ._values import Event, Word, check_names
 
 _BLOCK = ("BLOCK", round(limits.BLOCK_SECONDS * 1000))
@@ -82,6 +82,9 @@ class StreamPager(Pager):
         span = ("-", self._next, "REV") if self._backward else (self._next, "+")
         options = (*span, "COUNT", limits.PAGE_EVENTS)
         page = await scan(self._client, self._key, self._stream, options, Row._fields)
+        if self._follow and self._next and not (page[b"events"] or self._partition_key):
+            if await is_hidden(self._client, self._key, self._stream):
+                page[b"ahead"] = 0  # the server has looked at the stream of another key
         if self._follow and b"ahead" in page:
             raise Invalid(
                 f"the next version of stream {self._stream!r} is {page[b'ahead']}, so following "

@@ -112,7 +112,7 @@ def _is_same(types: EventTypes, stored: Row, event: Encoded) -> bool:
     if name not in types.family(event.type):
         return False
     if stored.payload is None:
-        return True  # the server does not compare erased content either
+        return False  # erased content cannot be compared
     if set(map(bytes.decode, stored.tags)) != set(event.tags):
         return False
     no_trace = dict.fromkeys(tracing.KEYS)

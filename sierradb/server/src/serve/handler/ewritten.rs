@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
-use sierradb::{EventRecord, ReadRange, Subject};
+use sierradb::{EventRecord, ReadError, ReadRange, Subject};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::EWritten;
 use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written, write_positioned};
-use sierradb_protocol::{KeyRule, Refusal, StreamId, Value, id};
+use sierradb_protocol::{KeyRule, PartitionId, Refusal, StreamId, Value, id};
 use uuid::Uuid;
 
 use super::Caller;
@@ -57,16 +57,19 @@ impl BudgetedRead for WriteLookup {
     async fn read(&self, meter: &mut ReplyBudget) -> Reply {
         let Self { ref shared, ref user, key, first_id, with_position, dialect } = *self;
         let write = match find_write(&shared.database, key, first_id, meter).await {
-            Ok(Some(write)) if may_read_streams(user, &write) => write,
+            Ok(Some(write)) if may_read_streams(user, &write.reply) => write,
             Ok(_) => return Reply::Value(Value::Null),
             Err(refusal) => return refusal.into(),
         };
-        let mut position = None;
+        // A receipt would make a client take a new write with this id for a stored one.
+        if let Some(event_id) = write.erased_id {
+            return Refusal::RemovedEvent { event_id, partition: write.reply.partition_id }.into();
+        }
+        let (write, mut position) = (write.reply, None);
         if with_position {
             match position_at(&shared.database, write.partition_id, write.last_partition_sequence)
                 .await
             {
-                Ok(None) => return Reply::Value(Value::Null), // it has just been trimmed
                 Ok(found) => position = found,
                 Err(error) => return errors::read_refusal(error).into(),
             }
@@ -74,9 +77,9 @@ impl BudgetedRead for WriteLookup {
         let is_large = write.events.len() > LARGE_APPEND_EVENTS.get();
         let encode = move || {
             let written = Written::new(write, true);
-            Reply::Encoded(encode_reply(dialect, |sink| match position {
-                Some(_) => write_positioned(sink, position, |sink| written.write_to(sink)),
-                None => written.write_to(sink),
+            Reply::Encoded(encode_reply(dialect, |sink| match with_position {
+                true => write_positioned(sink, position, |sink| written.write_to(sink)),
+                false => written.write_to(sink),
             }))
         };
         let reply = if is_large { offload_blocking(&shared.io, encode).await } else { encode() };
@@ -89,15 +92,49 @@ fn may_read_streams(user: &User, write: &MultiAppended) -> bool {
     streams.all(|id| user.may_access(Access::Read, id) || user.may_access(Access::Write, id))
 }
 
-/// Returns the transaction that begins with the event `first_id`, unless one of its events is trimmed.
+/// Reads an event of `partition`, even if it is trimmed. The caller must not send its content to a client.
+pub(super) async fn read_stored_event(
+    database: &Store,
+    partition: PartitionId,
+    event_id: Uuid,
+) -> Result<Option<EventRecord>, ReadError> {
+    let visible = database.read_event_in(partition, event_id).await?;
+    if visible.is_some() || !database.may_have_trims() {
+        return Ok(visible);
+    }
+    let is_local = match database.node() {
+        Some(node) => !database.is_remote(partition) && node.may_serve_locally(partition).await,
+        None => true,
+    };
+    if is_local {
+        // The first read has brought the replica up to date.
+        let bucket_id = partition.get() % database.bucket_count();
+        let found = database.local().with_trimmed().read_event_in(bucket_id, event_id).await?;
+        return Ok(found.filter(|event| event.partition_id == partition));
+    }
+    let mut places = database.locate_events(event_id).await?.into_iter();
+    let Some(place) = places.find(|it| it.partition_id == partition) else { return Ok(None) };
+    let (range, mut events) = (ReadRange::from(place.partition_sequence, 1), Vec::new());
+    database.visit_with_trimmed(partition, &Subject::Partition, range, &mut events).await?;
+    Ok(events.pop())
+}
+
+struct StoredWrite {
+    reply: MultiAppended,
+    /// The first of its events whose content is gone.
+    erased_id: Option<Uuid>,
+}
+
+/// Returns the transaction that begins with the event `first_id`, even if it is trimmed.
 async fn find_write(
     database: &Store,
     key: Uuid,
     first_id: Uuid,
     meter: &mut ReplyBudget,
-) -> Result<Option<MultiAppended>, Refusal> {
+) -> Result<Option<StoredWrite>, Refusal> {
     let partition = database.partition_of_key(key);
-    let first = database.read_event_in(partition, first_id).await.map_err(errors::read_refusal)?;
+    let first = Box::pin(read_stored_event(database, partition, first_id)).await;
+    let first = first.map_err(errors::read_refusal)?;
     let Some(first) = first.filter(|event| event.partition_key == key) else { return Ok(None) };
     let (transaction_id, first_partition_sequence) =
         (first.transaction_id, first.partition_sequence);
@@ -105,6 +142,7 @@ async fn find_write(
         event.transaction_id == transaction_id && event.partition_sequence == sequence
     };
     let (mut events, mut next) = (vec![to_appended_event(&first)?], first_partition_sequence + 1);
+    let mut erased_id = first.is_erased().then_some(first_id);
     drop(first); // it can be large
     let mut page: Vec<EventRecord> = Vec::new();
     // An event does not tell the length of its transaction, so the pages grow until one has another event.
@@ -117,12 +155,14 @@ async fn find_write(
             max_bytes: WRITTEN_PAGE_BYTES.get(),
             ..ReadRange::from(next, 2 * events.len())
         };
-        let visited = database.visit_partition(partition, range, &mut page).await;
+        let visited =
+            database.visit_with_trimmed(partition, &Subject::Partition, range, &mut page).await;
         let visited = visited.map_err(errors::read_refusal)?;
         for event in page.drain(..) {
             if !is_part(&event, next) {
                 break 'pages;
             }
+            erased_id = erased_id.or(event.is_erased().then_some(event.event_id));
             events.push(to_appended_event(&event)?);
             next += 1;
         }
@@ -130,22 +170,14 @@ async fn find_write(
             break;
         }
     }
-    if database.may_have_trims() {
-        let range = ReadRange { end: next, ..ReadRange::from(next, 1) };
-        let read =
-            database.visit_with_trimmed(partition, &Subject::Partition, range, &mut page).await;
-        read.map_err(errors::read_refusal)?;
-        if page.iter().any(|event| is_part(event, next)) {
-            return Ok(None);
-        }
-    }
-    Ok(Some(MultiAppended {
+    let reply = MultiAppended {
         partition_key: key,
         partition_id: partition,
         first_partition_sequence,
         last_partition_sequence: next - 1,
         events,
-    }))
+    };
+    Ok(Some(StoredWrite { reply, erased_id }))
 }
 
 fn to_appended_event(event: &EventRecord) -> Result<AppendedEvent, Refusal> {

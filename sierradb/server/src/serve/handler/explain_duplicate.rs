@@ -10,6 +10,7 @@ use sierradb_protocol::command::{AppendEvent, WriteEvent};
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
 
+use super::ewritten::read_stored_event;
 use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::limits::EXPLAIN_TIMEOUT;
 use crate::serve::session::Reply;
@@ -54,11 +55,13 @@ impl SubmittedEvents {
 
     /// Builds the duplicate-id error, with details of the stored event if they are available.
     pub(crate) async fn duplicate_reply(self, event_id: Uuid, partition: PartitionId) -> Reply {
-        let read = self.shared.database.read_event(event_id);
+        let read = Box::pin(read_stored_event(&self.shared.database, partition, event_id));
         let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, read).await;
         let stored = stored.and_then(|read| read.ok().flatten());
-        let stored = stored.filter(|event| event.partition_id == partition);
         let stored = stored.filter(|event| self.user.may_access(Access::Read, &event.stream_id));
+        if stored.as_ref().is_some_and(EventRecord::is_erased) {
+            return Refusal::RemovedEvent { event_id, partition }.into();
+        }
         let sent = self.events.iter().find(|it| it.event.event_id == Some(event_id));
         let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
         let first = stored.zip(sent).map(|(stored, sent)| {
@@ -86,11 +89,9 @@ fn differing_fields(
         ("stream id", stored.stream_id == sent.stream_id.as_bytes()),
         ("event name", stored.event_name == sent.event_name.as_bytes()),
         ("timestamp", sent.timestamp_ms.is_none_or(|sent| sent == time)),
-        // Do not compare the content of an erased event, so that a client cannot use this error to confirm a guess of
-        // that content.
-        ("payload", stored.is_erased() || stored.payload == sent.payload),
-        ("metadata", stored.is_erased() || stored.metadata == sent.metadata),
-        ("tags", stored.is_erased() || stored.tags().eq(tags)),
+        ("payload", stored.payload == sent.payload),
+        ("metadata", stored.metadata == sent.metadata),
+        ("tags", stored.tags().eq(tags)),
     ];
     all.into_iter().filter(|(_, is_same)| !is_same).map(|(name, _)| name).collect()
 }

@@ -9,6 +9,7 @@ use sierradb_protocol::reply::{EventFields, EventView, write_event_frame};
 use sierradb_protocol::{Sink, glob_matches_exactly};
 use uuid::Uuid;
 
+use crate::base::debug::json_line::JsonLine;
 use crate::base::event_view::view;
 use crate::serve::pubsub::json;
 
@@ -74,24 +75,31 @@ impl PushFormat {
             * (len + growth(&event.payload) + growth(&event.metadata) + name.len() + MESSAGE_BYTES)
     }
 
-    /// Writes the frames for an event that `matches` has accepted.
+    /// Writes the frames for an event that `matches` has accepted. A message also reports the `trimmed` events that were
+    /// passed since the last one.
     pub(crate) fn write<'t, S: Sink>(
         &self,
         sink: &mut S,
         id: Uuid,
         cursor: u64,
+        trimmed: u64,
         event: EventView<'t, impl IntoIterator<Item = &'t [u8]>>,
     ) {
+        let finish = |mut line: JsonLine| {
+            if trimmed > 0 {
+                line.number("trimmed", trimmed);
+            }
+            line.finish()
+        };
         match self {
             Self::Push(kind) => write_event_frame(sink, *kind, id, cursor, event),
             Self::Channel { name, has_window } => {
-                let payload =
-                    json::encode_event(event, has_window.then_some((id, cursor))).finish();
+                let payload = finish(json::encode_event(event, has_window.then_some((id, cursor))));
                 write_message(sink, name, &payload);
             }
             Self::Pattern { name, glob } => {
                 let (names, payload) =
-                    (channel_names(&event.fields), json::encode_event(event, None).finish());
+                    (channel_names(&event.fields), finish(json::encode_event(event, None)));
                 for channel in names.iter().filter(|it| glob_matches_exactly(glob, it)) {
                     write_parts(sink, &[b"pmessage", name, channel, payload.as_bytes()]);
                 }
@@ -160,6 +168,7 @@ mod tests {
             &mut sink,
             Uuid::nil(),
             5,
+            0,
             EventView { fields: EVENT, tags: [], is_erased: false },
         );
         let text = |value: &Value| value.text().unwrap_or_default().to_owned();

@@ -159,6 +159,8 @@ async fn deliver(
     let (mut is_caught_up, mut share) = (false, BatchQuota::Full);
     let watch = watch_sources(&shared.database, sources);
     let mut prefetcher = Prefetcher::new(&shared.reader, search);
+    // Programs take each message of a channel for an event, so the next event carries this count.
+    let mut untold_trims = 0;
     loop {
         shared.io.chaos(site!("step.subscription_waits")).await;
         // The ends of remote partitions are unknown until their watch has begun.
@@ -220,7 +222,9 @@ async fn deliver(
         };
         share = BatchQuota::Full;
         let first_cursor = subscription.next_cursor();
-        if batch.trimmed > 0 && subscription.form == PushFormat::Push(PushKind::Event) {
+        if subscription.form.channel().is_some() {
+            untold_trims += batch.trimmed;
+        } else if batch.trimmed > 0 {
             let name = past_end::source_name(turn.source());
             let frame = TrimmedFrame::new(subscription.id, first_cursor, name, batch.trimmed);
             let encoded = encode(subscription, 0, |sink| frame.write_to(sink));
@@ -234,9 +238,10 @@ async fn deliver(
             if !subscription.form.matches(&view.fields) {
                 continue;
             }
-            let cursor = subscription.allocate_cursor();
+            let (cursor, trimmed) =
+                (subscription.allocate_cursor(), std::mem::take(&mut untold_trims));
             let frame = encode(subscription, subscription.form.data_len(event), |sink| {
-                subscription.form.write(sink, subscription.id, cursor, view);
+                subscription.form.write(sink, subscription.id, cursor, trimmed, view);
             });
             shared.metrics.push_bytes.add_len(frame.len());
             subscription.sender.send(frame, lease.clone()).await?;

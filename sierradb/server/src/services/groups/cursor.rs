@@ -198,6 +198,9 @@ pub(super) struct Cursor {
     /// The number of events that were skipped without delivery since the position was last marked for saving.
     #[serde(skip)]
     pub(super) skipped: u64,
+    /// The number of trimmed events that were passed without a batch. The next batch reports them.
+    #[serde(skip)]
+    pub(super) unreported_trims: u64,
     /// Whether a batch is being read from the log.
     #[serde(skip)]
     pub(super) is_busy: bool,

@@ -54,6 +54,8 @@ struct PlannedEvents {
     is_complete: bool,
     /// The append time of the lane's first event that `DELAY` holds back.
     delayed_ns: Option<u64>,
+    /// The number of trimmed events before the end of the batch, whether or not they would pass the filter.
+    trimmed: u64,
 }
 
 enum LeaseOutcome {
@@ -95,6 +97,7 @@ pub(super) async fn lease_next_batch(
                 tries: plan.position.failures.saturating_add(1),
                 events: found.events.len(),
                 lane: u8::try_from(plan.lane()).ok().filter(|_| group.lane_count() > 1),
+                trimmed: found.trimmed,
             };
             drop(plan);
             return encode(service, read, dialect, head, &found.events).await.map(Outcome::Batch);
@@ -182,14 +185,24 @@ impl BatchPlan<'_> {
                 lanes => self.max_events * lanes,
             };
             let range = ReadRange { end: self.end - 1, ..range(next, count) };
-            return Ok(self.select_events(match self.is_whole {
+            let matches = match self.is_whole {
                 true => {
                     let io = &self.service.io;
                     Box::pin(search_transactions(io, database, self.partition, search, range))
                         .await?
                 }
                 false => database.search(self.partition, search, range).await?,
-            }));
+            };
+            let (searched_end, trimmed) = (matches.next, matches.trimmed);
+            let mut found = self.select_events(matches);
+            found.trimmed = match trimmed > 0 && found.batch.end < searched_end {
+                true => {
+                    let passed = next..found.batch.end;
+                    Box::pin(database.count_trimmed(self.partition, search, passed)).await?
+                }
+                false => trimmed,
+            };
+            return Ok(found);
         };
         let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
         let batch = Batch { end: next, retry: Some((stream.clone(), version)), ..Batch::default() };
@@ -224,7 +237,7 @@ impl BatchPlan<'_> {
         events.truncate(len);
         let delayed_ns = times.get(due).copied();
         let batch = Batch { end, ..Batch::default() };
-        PlannedEvents { events, batch, is_complete: false, delayed_ns }
+        PlannedEvents { events, batch, is_complete: false, delayed_ns, trimmed: 0 }
     }
 
     /// Pauses the track after a failed read, so that the group's other tracks and partitions can still be served.
@@ -289,6 +302,7 @@ impl BatchPlan<'_> {
                 cursor.record_delivery(&found.batch, found.is_complete);
             }
             self.warn_of_failures(cursor, first);
+            found.trimmed += std::mem::take(&mut cursor.unreported_trims);
             group_state.was_active = true;
             state.progress.counter = counter;
             return Ok(LeaseOutcome::Leased(number));
@@ -328,6 +342,7 @@ impl BatchPlan<'_> {
     fn skip_empty_range(&self, cursor: &mut Cursor, found: &PlannedEvents) -> bool {
         let PlannedEvents { batch, is_complete, .. } = found;
         cursor.advance(batch, batch.end);
+        cursor.unreported_trims += found.trimmed;
         cursor.skipped += batch.end.saturating_sub(self.position.next);
         // Unpark the stream once its retry has caught up with the main position. A redelivered batch does not prove
         // that, because it may end before the main position, and `SKIP` can move that position during a read.

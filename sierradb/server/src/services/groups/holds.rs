@@ -1,4 +1,4 @@
-//! Determines which events retention must keep because a consumer group may still need them.
+//! Determines which events retention and `ETRIM` must keep because a consumer group may still need them.
 //!
 //! A group's saved position never decreases, and a stream is never newly parked before that position. So an outdated
 //! copy of the saved positions is still safe to use. Only a new group id, from `CREATE` or `SEEK`, can need earlier
@@ -7,15 +7,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
+use sierradb::{Direction, EventRef, EventVisitor, Feature, ReadRange};
 use sierradb_io::mutant;
-use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector};
+use sierradb_net::Dialect;
+use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector, StreamId};
 use uuid::Uuid;
 
-use super::GroupService;
 use super::cursor::Cursor;
 use super::definitions::Definition;
 use super::leader::LedBucket;
 use super::message::GroupError;
+use super::{GroupRouter, GroupService};
+use crate::base::errors;
+use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, SUBSCRIPTION_BATCH_EVENTS};
+
+/// How long `ETRIM` waits for running workers. It is well below the reply timeout of client libraries.
+const TRIM_WAIT_MS: u64 = 2_000;
 
 /// The saved positions, in one bucket, of all consumer groups whose filters overlap a retention rule's prefix.
 pub(crate) struct RetentionHolds {
@@ -78,6 +86,64 @@ impl RetentionHolds {
 
     fn first_needed_by(&self, hold: &GroupHold, partition: PartitionId) -> u64 {
         hold.floors.get(usize::from(partition.get() / self.bucket_count)).copied().unwrap_or(0)
+    }
+}
+
+/// Returns the groups that have not processed a stream's visible events up to `last_version`, after a short wait.
+pub(crate) async fn groups_behind(
+    service: &GroupService,
+    partition: PartitionId,
+    stream_id: &StreamId,
+    last_version: u64,
+) -> Result<Vec<Arc<Definition>>, Refusal> {
+    if !service.database.has_feature(Feature::Groups) {
+        return Ok(Vec::new());
+    }
+    let open = overlapping_groups(service, stream_id.as_str()).await?;
+    let mut last = LastMatches { open, found: Vec::new(), end: last_version + 1 };
+    while !last.open.is_empty() && last.end > 0 {
+        let range = ReadRange {
+            end: last.end - 1,
+            direction: Direction::Backward,
+            max_bytes: GROUP_BATCH_MAX_BYTES.get(),
+            ..ReadRange::from(0, SUBSCRIPTION_BATCH_EVENTS.get())
+        };
+        let visited = service.database.visit_stream(partition, stream_id, range, &mut last).await;
+        if !visited.map_err(errors::read_refusal)?.has_more {
+            break;
+        }
+        tokio::task::yield_now().await;
+    }
+    // A group processes a stream in order, so its last matching event stands for all of them.
+    let waits = last.found.into_iter().map(|(group, sequence)| async move {
+        let router = GroupRouter { service, group: &group, dialect: Dialect::Resp3 };
+        match router.wait_until_processed(partition, sequence, TRIM_WAIT_MS).await {
+            Ok(is_processed) => Ok((!is_processed).then_some(group)),
+            // The group was deleted or replaced meanwhile.
+            Err(Refusal::NoSuchGroup { .. }) => Err(Refusal::GroupsContended),
+            Err(refusal) => Err(refusal),
+        }
+    });
+    Ok(try_join_all(waits).await?.into_iter().flatten().collect())
+}
+
+/// Finds the last event of a stream that each group's filter passes, in a backward read.
+struct LastMatches {
+    /// The groups without a match so far.
+    open: Vec<Arc<Definition>>,
+    /// The other groups, with the sequences of their matches.
+    found: Vec<(Arc<Definition>, u64)>,
+    /// The version of the oldest visited event.
+    end: u64,
+}
+
+impl EventVisitor for LastMatches {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        self.end = event.stream_version;
+        let matched = self.open.extract_if(.., |group| group.search.matches(event));
+        self.found.extend(matched.map(|group| (group, event.partition_sequence)));
     }
 }
 

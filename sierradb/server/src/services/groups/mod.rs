@@ -12,7 +12,7 @@
 //!   `serve` runs the other requests on a leader. `waiting_events` finds the event at which a lane waits, and skips it.
 //! - `route` forwards a client's requests to the leaders. `background` runs the background tasks and the leadership
 //!   handover.
-//! - `holds` reports to retention which events the groups still need.
+//! - `holds` reports to retention and `ETRIM` which events the groups still need.
 //!
 //! # Invariants
 //! - A lane has at most one delivery, so a stream has at most one worker at a time.
@@ -44,7 +44,7 @@ mod waiting_events;
 
 pub(crate) use background::{Backlog, backlogs, prepare_transfer, start, stop};
 pub(crate) use definitions::Definition;
-pub(crate) use holds::RetentionHolds;
+pub(crate) use holds::{RetentionHolds, groups_behind};
 pub(crate) use leader::GroupService;
 pub(crate) use progress::ProgressSplitter;
 use route::broadcast_refresh;

@@ -70,12 +70,12 @@ struct ErasureNotice<'a> {
 #[derive(PartialEq, Eq)]
 enum AppendOutcome {
     Stored,
-    /// An identical event with this id already exists. That event may be erased or trimmed, or a client may have stored
+    /// An identical event with this id already exists. That event may be trimmed, or a client may have stored
     /// it in advance.
     Repeated {
         sequence: u64,
     },
-    /// A different event already uses the notice's id, or the notice's stream exists under a different partition key.
+    /// A different or erased event already uses the notice's id, or the notice's stream exists under a different partition key.
     Taken,
 }
 

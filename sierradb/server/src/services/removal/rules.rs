@@ -33,7 +33,7 @@ const NOTE_NAME: &str = "rules";
 
 /// Stands for the groups that a user may not see, because an empty list would claim that nothing holds a rule back. It
 /// is not a valid group name.
-const HIDDEN_GROUP: &str = "(redacted)";
+pub(super) const HIDDEN_GROUP: &str = "(redacted)";
 
 /// The stored form of a [`RetentionRule`]. An entry without any limit stands for a deleted rule whose `UNDO` has not
 /// finished.

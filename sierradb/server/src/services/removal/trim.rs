@@ -1,6 +1,6 @@
 //! `ETRIM`, and the restoring of trimmed events by stream or by prefix.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,11 +13,13 @@ use super::RemovalService;
 use super::leader::{CommitGuard, Leader, audit_metadata};
 use super::message::{Outcome, Step, StepError, StreamRef, parse_stream_id, unexpected_reply};
 use super::route::{bucket_of, check_support, find_stream, run_step};
+use super::rules::HIDDEN_GROUP;
 use super::trim_candidates::{EventKey, StreamReader, is_unreadable};
 use crate::base::errors;
 use crate::base::limits::REMOVAL_STEP_TIME;
 use crate::data::coordinator::TrailingField;
-use crate::services::users::User;
+use crate::services::groups::groups_behind;
+use crate::services::users::{User, permissions};
 
 /// Runs `ETRIM` on the node that received it, and returns the first visible version of the stream.
 pub(crate) async fn run(
@@ -31,6 +33,9 @@ pub(crate) async fn run(
         if before > found.last_version + 1 {
             return Err(Refusal::TrimBeyondEnd { before, last: found.last_version });
         }
+        if !command.is_forced {
+            Box::pin(check_groups(service, user, &stream, before)).await?;
+        }
         Box::pin(service.database.enable_feature(Feature::Trim)).await?;
     }
     let reached = run_steps(service, user, stream, command).await;
@@ -40,13 +45,35 @@ pub(crate) async fn run(
         (reached.as_ref().ok(), reached.as_ref().err().map(Refusal::to_string));
     match command.action {
         TrimAction::Before(before) => {
-            tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, before, first_version, error, "trimmed a stream");
+            tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, before, is_forced = command.is_forced, first_version, error, "trimmed a stream");
         }
         TrimAction::Undo => {
             tracing::info!(target: "sierradb_server::removal::trim", user, stream_id, first_version, error, "undid the trims of a stream");
         }
     }
     reached
+}
+
+/// Fails if a consumer group has not processed the events before the version `before`, which must not be 0.
+async fn check_groups(
+    service: &RemovalService,
+    user: &User,
+    stream: &StreamRef,
+    before: u64,
+) -> Result<(), Refusal> {
+    let (partition, stream_id) = stream.parse()?;
+    let groups = groups_behind(&service.groups, partition, &stream_id, before - 1).await?;
+    let names = groups.iter().map(|it| {
+        match permissions::check_filter(&service.io, user, &it.create.filter) {
+            Ok(()) => it.create.group.as_str(),
+            Err(_) => HIDDEN_GROUP,
+        }
+    });
+    let names: BTreeSet<&str> = names.collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(Refusal::TrimHeld { groups: names.into_iter().map(str::to_owned).collect() })
 }
 
 async fn run_steps(

@@ -190,7 +190,54 @@ fn all_reads_skip_and_count_trimmed_events_and_mark_erased_ones() {
     assert_eq!(read_trimmed(&call(&mut channel, "ESCAN a")), Ok(2), "in RESP2");
     channel.call("SUBSCRIBE es:all?from=0");
     let message = text(&items(&channel.reply())[2]);
-    assert!(message.ends_with(r#""metadata":"","payload":"","erased":true}"#), "{message}");
+    assert!(
+        message.ends_with(r#""metadata":"","payload":"","erased":true,"trimmed":8}"#),
+        "{message}"
+    );
+}
+
+#[test]
+fn a_subscription_without_options_is_told_of_trimmed_events() {
+    let (server, mut client) = connected();
+    client.store_many(5, "EAPPEND s E");
+    client.call("ETRIM s BEFORE 3");
+    for (mut subscriber, request) in
+        [(server.connect(), "ESUB s FROM 0"), (server.resp3(), "EPSUB * FROM 0")]
+    {
+        subscriber.call(request);
+        assert_eq!(text(&items(&subscriber.reply())[0]), "subscribe");
+        assert_eq!(TrimmedFrame::read(&subscriber.reply()).unwrap().unwrap().counts[0].1, 3);
+        assert_eq!(items(&subscriber.reply())[3].int("stream_version"), 3);
+    }
+}
+
+#[test]
+fn a_trim_does_not_free_a_unique_name() {
+    let (_server, mut client) = connected();
+    client.store("EWRITE * KEY k EVENT user-1 Registered TAG name:ada");
+    client.call("ETRIM user-1 BEFORE 1 KEY k");
+    for check in ["TAG name:ada", "NAME Registered", "PREFIX user-"] {
+        client.fails(&format!("EWRITE * KEY k CHECK {check} EVENT user-2 E"), "WRONGVER");
+    }
+}
+
+#[test]
+fn an_id_cannot_be_reused_once_the_content_of_its_event_is_gone() {
+    for removal in ["EERASE STREAM s", "ETRIM s BEFORE 2"] {
+        let (_server, mut client) = connected();
+        let writes = ["EWRITE signup EVENT s E".to_owned(), format!("EAPPEND s E EVENT_ID {KEY}")];
+        writes.iter().for_each(|write| drop(client.store(&format!("{write} PAYLOAD old"))));
+        client.ok("CONFIG SET trim.grace_ms 0");
+        client.call(removal);
+        // A retry is recognised until the trim is final.
+        while !matches!(client.call(&format!("{} PAYLOAD old", writes[1])), Value::Error { .. }) {
+            assert!(removal.starts_with("ETRIM"));
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+        for write in &writes {
+            client.fails(&format!("{write} PAYLOAD new"), "DUPEVENT");
+        }
+    }
 }
 
 #[test]

@@ -283,7 +283,7 @@ fn no_group_can_be_created_once_all_lanes_of_the_database_are_taken() {
 fn a_second_read_does_not_extend_a_batch_that_has_lost_an_event() {
     let (_server, mut client) = start("LEASE 600000", "aaa");
     assert_eq!(sequences(&read(&mut client, "w COUNT 2").unwrap()), [0, 1]);
-    client.call("ETRIM a BEFORE 1");
+    client.call("ETRIM a BEFORE 1 FORCE");
     let again = read(&mut client, "w COUNT 2").unwrap();
     assert_eq!((sequences(&again), again.next), (vec![1], 2));
 }

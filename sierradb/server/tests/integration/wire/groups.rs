@@ -213,11 +213,46 @@ fn egroup_read_requires_the_read_and_write_acl_categories_and_access_to_the_stre
 }
 
 #[test]
+fn etrim_waits_for_the_groups_that_need_its_events() {
+    let (server, mut client) = start("", "aaab");
+    client.ok("EGROUP CREATE other-name FROM 0 NAME Other");
+    client.ok("EGROUP CREATE other-stream FROM 0 PREFIX ab");
+    client.ok("EGROUP CREATE later FROM LATEST");
+    let held = "INVALIDARG nothing was trimmed, because these consumer groups have not processed the events: ";
+    let batch = read(&mut client, "w").unwrap();
+    client.ok(&request("PARK", &batch, "1 failed"));
+    assert_eq!(drain(&mut client), [3]);
+    client.fails("ETRIM a BEFORE 3", &format!("{held}g. "));
+    client.ok("ACL SETUSER u on >p ~a +etrim");
+    server.login("u p").fails("ETRIM a BEFORE 2", &format!("{held}(redacted). "));
+    assert_eq!(client.call("ETRIM a BEFORE 1"), Value::Integer(1));
+    assert_eq!(client.call("ETRIM b BEFORE 1"), Value::Integer(1));
+
+    client.call("EGROUP RETRY g");
+    let mut operator = server.resp3();
+    operator.send("ETRIM a BEFORE 3");
+    assert_eq!(drain(&mut client), [1, 2]);
+    assert_eq!(operator.reply(), Value::Integer(3));
+}
+
+#[test]
+fn a_batch_counts_the_trimmed_events_that_its_group_has_passed() {
+    let (_server, mut client) = start("", "aaaaa");
+    client.call("ETRIM a BEFORE 3 FORCE");
+    assert_eq!(client.call("EGROUP READ g w").int("trimmed"), 3);
+    client.call("ETRIM a BEFORE 5 FORCE");
+    client.ok("EGROUP SEEK g FROM 0");
+    assert!(read(&mut client, "w").is_none());
+    append(&mut client, "a");
+    assert_eq!(client.call("EGROUP READ g w").int("trimmed"), 5);
+}
+
+#[test]
 fn a_stream_can_be_parked_and_retried_after_its_events_are_trimmed() {
     let (_server, mut client) = start("", "aabaac");
     let batch = read(&mut client, "w").unwrap();
-    assert_eq!(client.call("ETRIM a BEFORE 2"), Value::Integer(2));
-    assert_eq!(client.call("ETRIM c BEFORE 1"), Value::Integer(1));
+    assert_eq!(client.call("ETRIM a BEFORE 2 FORCE"), Value::Integer(2));
+    assert_eq!(client.call("ETRIM c BEFORE 1 FORCE"), Value::Integer(1));
     client.ok(&request("PARK", &batch, "0 failed"));
     assert_eq!(drain(&mut client), [2]);
     assert_eq!(client.call("EGROUP RETRY g 0 a FROM 1"), Value::Integer(1));
@@ -230,7 +265,7 @@ fn a_stream_can_be_parked_and_retried_after_its_events_are_trimmed() {
 fn failed_deliveries_of_a_trimmed_event_are_not_charged_to_the_next_event() {
     let (_server, mut client) = start("LEASE 100 TRIES 1", "ab");
     assert_eq!(sequences(&read(&mut client, "w1 COUNT 1").unwrap()), [0]);
-    assert_eq!(client.call("ETRIM a BEFORE 1"), Value::Integer(1));
+    assert_eq!(client.call("ETRIM a BEFORE 1 FORCE"), Value::Integer(1));
     let next = read(&mut client, "w2 BLOCK 0").unwrap();
     assert_eq!((sequences(&next), next.tries), (vec![1], 1));
 }

@@ -222,9 +222,11 @@ fn ewritten_returns_a_whole_write_or_null() {
     }
     client.ok("ACL SETUSER u reset on >p ~* +@read");
     server.login("u p").fails("EWRITTEN w KEY k", "NOPERM");
-    client.call("EERASE STREAM a KEY k");
-    assert_eq!(client.call("EWRITTEN w KEY k"), retry);
-    client.call("ETRIM b BEFORE 1 KEY k");
-    assert_eq!(client.call("EWRITTEN w KEY k"), Value::Null);
+    for trim in ["ETRIM b BEFORE 1 KEY k", "ETRIM a BEFORE 5 KEY k"] {
+        client.call(trim);
+        assert_eq!(client.call("EWRITTEN w KEY k"), retry);
+    }
+    client.call("EERASE STREAM b KEY k");
+    client.fails("EWRITTEN w KEY k", "DUPEVENT");
     assert_eq!(client.call("EWRITTEN next KEY k").list("events").len(), 1);
 }
