@@ -69,6 +69,11 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
 
     /// Limits the socket's unsent data to about this many bytes, above which writes wait. Best effort.
     fn set_max_unsent_bytes(&self, _bytes: u32) {}
+
+    /// Whether the peer is known to have closed its sending side, even if there is unread data. It costs a system call.
+    fn is_peer_closed(&self) -> bool {
+        false
+    }
 }
 
 /// A failed network operation.

@@ -98,6 +98,12 @@ impl Connection {
         self.stream.local_addr()
     }
 
+    /// Whether the client is known to have closed its sending side, even if there is unread data. It costs a system
+    /// call.
+    pub fn is_peer_closed(&self) -> bool {
+        self.stream.is_peer_closed()
+    }
+
     /// Returns the decoder of incoming requests.
     pub fn decoder(&mut self) -> &mut Decoder {
         &mut self.decoder

@@ -42,6 +42,10 @@ impl Stream for PeekedStream {
     fn set_max_unsent_bytes(&self, bytes: u32) {
         self.stream.set_max_unsent_bytes(bytes);
     }
+
+    fn is_peer_closed(&self) -> bool {
+        self.stream.is_peer_closed()
+    }
 }
 
 impl AsyncRead for PeekedStream {

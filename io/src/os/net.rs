@@ -189,6 +189,14 @@ impl Stream for OsStream {
     fn set_max_unsent_bytes(&self, bytes: u32) {
         socket2::SockRef::from(&self.stream).set_tcp_notsent_lowat(bytes).unwrap_or(());
     }
+
+    #[cfg(target_os = "linux")]
+    fn is_peer_closed(&self) -> bool {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+        // A reset connection is reported too, whatever the flags.
+        let mut sockets = [PollFd::new(&self.stream, PollFlags::RDHUP)];
+        poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
 }
 
 impl AsyncRead for OsStream {

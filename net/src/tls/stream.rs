@@ -33,6 +33,10 @@ impl Stream for EncryptedStream {
     fn set_max_unsent_bytes(&self, bytes: u32) {
         self.0.get_ref().0.set_max_unsent_bytes(bytes);
     }
+
+    fn is_peer_closed(&self) -> bool {
+        self.0.get_ref().0.is_peer_closed()
+    }
 }
 
 impl AsyncRead for EncryptedStream {

@@ -20,7 +20,7 @@
 pub(crate) mod conditions;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -140,7 +140,8 @@ pub(crate) enum PlanOutcome {
     Held { index: u64, error: AppendError },
     /// The transaction cannot be checked without a disk read.
     NeedsLookup(LookupRequest),
-    /// An in-flight entry may violate a condition, so the transaction is planned again after the next commit.
+    /// An in-flight entry may violate a condition, or be repeated by the transaction. So the transaction is planned
+    /// again after the next commit.
     AfterCommit,
 }
 
@@ -157,6 +158,9 @@ pub(crate) struct Planner {
     committed_index: u64,
     hash_seed: u64,
     pub(super) overlay: Overlay,
+    /// The log index, and the hash of the first event id, of each entry in flight whose ids were all generated. The
+    /// overlay omits those ids, because only the repeat of an append that got no reply can have them.
+    generated_in_flight: VecDeque<(u64, u32)>,
     /// Whether other nodes can commit an entry, and serve it, while it is still in flight here.
     is_replicated: bool,
     pub(crate) salts: Option<SaltGenerator>,
@@ -218,6 +222,7 @@ impl Planner {
             committed_index: end.last_index,
             hash_seed,
             overlay: Overlay::new(hash_seed),
+            generated_in_flight: VecDeque::new(),
             is_replicated: false,
             salts: None,
             bugs: Bugs::default(),
@@ -242,6 +247,7 @@ impl Planner {
     /// Discards all in-flight entries and resumes planning after `end`.
     pub(crate) fn reset(&mut self, end: PlanStart) {
         self.overlay.clear();
+        self.generated_in_flight.clear();
         self.next_index = end.last_index + 1;
         self.next_sequences = end.next_sequences;
         self.clock.raise(end.last_append_time_ns);
@@ -308,6 +314,9 @@ impl Planner {
     }
 
     fn check_duplicates(&self, attempt: &mut PlanAttempt<'_>) -> Result<(), PlanOutcome> {
+        if self.may_repeat_generated_ids(attempt) {
+            return Err(PlanOutcome::AfterCommit);
+        }
         let partition = attempt.partition.get();
         for draft in &attempt.transaction.events {
             if draft.id_origin == IdOrigin::Assigned {
@@ -328,6 +337,23 @@ impl Planner {
             }
         }
         Ok(())
+    }
+
+    /// Whether the transaction may repeat an entry in flight whose ids were generated. It can be compared with that
+    /// entry only after the commit.
+    fn may_repeat_generated_ids(&self, attempt: &PlanAttempt<'_>) -> bool {
+        let first = attempt.transaction.events.first().filter(|it| it.id_origin == IdOrigin::Given);
+        let Some(first) = first.filter(|_| !self.generated_in_flight.is_empty()) else {
+            return false;
+        };
+        let (partition, stream_id) = (attempt.partition.get(), &first.stream_id);
+        let hash = stream_hash(self.hash_seed, partition, stream_id.as_bytes());
+        let Some(head) = self.overlay.head(StreamName { partition, stream_id, hash }) else {
+            return false;
+        };
+        let id_hash = live_hash(event_id_hash(self.hash_seed, &first.event_id));
+        let earlier = self.generated_in_flight.iter();
+        earlier.take_while(|(index, _)| *index <= head.index).any(|(_, it)| *it == id_hash)
     }
 
     fn request_stream_heads(&self, attempt: &mut PlanAttempt<'_>) {
@@ -490,6 +516,7 @@ impl Planner {
         for planned in applied {
             assert!(planned.index > self.committed_index, "entry {} applied twice", planned.index);
             self.committed_index = planned.index;
+            self.generated_in_flight.pop_front_if(|(index, _)| *index <= planned.index);
             // Drop the cached heads of streams that are new to the segment, so that the next append to such a stream
             // looks up its location in the segment's index.
             for event in planned.events.iter().filter(|event| !event.is_indexed_in(segment)) {
@@ -613,6 +640,9 @@ impl Planner {
             if draft.id_origin == IdOrigin::Given {
                 self.overlay.add_id(partition.get(), draft.event_id, index);
             }
+        }
+        if let Some(first) = events.first().filter(|_| !transaction.has_client_ids()) {
+            self.generated_in_flight.push_back((index, first.id_hash));
         }
         let (first_sequence, hint) =
             (self.assign_sequences(partition, count), self.committed_index);

@@ -9,12 +9,15 @@ use std::sync::{Arc, Mutex};
 use sierradb_io::{Mono, Shutdown};
 use sierradb_net::PushSender;
 
+use crate::base::lost_replies::LostReplies;
 use crate::base::mutex::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     last_id: AtomicU64,
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// What closed connections have left for the connections that replace them.
+    pub(crate) lost_replies: LostReplies,
 }
 
 /// The shared state of one client connection. The connection's own task updates it, and `CLIENT` commands on any

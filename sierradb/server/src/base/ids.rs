@@ -9,6 +9,8 @@ use uuid::Uuid;
 pub(crate) struct IdGenerator {
     events: Prng,
     subscriptions: Prng,
+    /// While this is set, each generated event id is added to it.
+    pub(crate) recorded: Option<Vec<Uuid>>,
 }
 
 impl IdGenerator {
@@ -16,6 +18,7 @@ impl IdGenerator {
         Self {
             events: io.entropy().stream("server.event_id", connection),
             subscriptions: io.entropy().stream("server.subscription_id", connection),
+            recorded: None,
         }
     }
 
@@ -24,7 +27,9 @@ impl IdGenerator {
         let (high, low) = (self.events.next_u64(), self.events.next_u64());
         let [first, second, ..] = high.to_be_bytes();
         let random_a = u16::from_be_bytes([first, second]);
-        id::uuid_v7_with_partition_hash_from(unix_ms, random_a, low, partition_hash)
+        let event_id = id::uuid_v7_with_partition_hash_from(unix_ms, random_a, low, partition_hash);
+        self.recorded.iter_mut().for_each(|ids| ids.push(event_id));
+        event_id
     }
 
     /// Returns a random version 4 UUID.

@@ -13,6 +13,7 @@ pub(crate) mod knobs;
 pub mod limits;
 pub(crate) mod log_filter;
 pub mod logging;
+pub(crate) mod lost_replies;
 pub(crate) mod messages;
 pub(crate) mod metrics;
 pub(crate) mod mutex;

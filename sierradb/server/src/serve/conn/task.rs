@@ -24,6 +24,7 @@ use crate::serve::conn::coalesce::WriteCoalescer;
 use crate::serve::conn::lazy_signal::LazySignal;
 use crate::serve::memory::uploads::Upload;
 use crate::serve::session::Session;
+use crate::serve::session::repeats::RepeatTracker;
 use crate::serve::shared::Shared;
 
 pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: Connection) {
@@ -54,6 +55,9 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
         task.linger().await;
     }
     task.record_traffic();
+    // A repeat must not overtake an append that is still being prepared on another thread.
+    let prepared = std::future::poll_fn(|context| task.session.poll_unanswered_appends(context));
+    task.shared.stopping.run_until_cancelled(prepared).await;
 }
 
 impl Drop for ConnectionTask {
@@ -106,6 +110,11 @@ impl ConnectionTask {
         self.session.reset_poll_budget();
         let received = self.received;
         for _ in 0..ROUNDS_PER_WAKE.get() {
+            if let Some(repeats) = self.session.repeats()
+                && self.connection.decoder().buffered_bytes() > 0
+            {
+                repeats.probe(|| self.connection.is_peer_closed());
+            }
             while self.drive_session(context) && !self.session.must_yield() {}
             self.end_subscriptions();
             self.update_budget(self.session.append_bytes());
@@ -124,13 +133,14 @@ impl ConnectionTask {
                 && (self.can_start_requests() || self.should_read_ahead())
                 && self.may_receive(context);
             let reading = if is_reading { ReadMode::On } else { ReadMode::Off };
-            let turn = pin!(self.connection.drive_io(reading)).poll(context);
+            let turn = self.drive_io(context, reading);
             self.record_traffic();
             match turn {
                 Poll::Ready(Ok(IoEvent::Received | IoEvent::Drained)) => {}
                 Poll::Ready(Ok(IoEvent::Ended)) => {
                     self.is_at_end = true;
                     self.client.closed.cancel();
+                    self.session.repeats().into_iter().for_each(RepeatTracker::mark_closed);
                 }
                 Poll::Ready(Err(_)) => return Poll::Ready(CloseReason::Gone),
                 // The output is below its limit again, so loop to resume the replies and requests that were held back.
@@ -152,6 +162,27 @@ impl ConnectionTask {
         self.record_backlog();
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Writes and reads the socket, and records which appends count as answered.
+    fn drive_io(
+        &mut self,
+        context: &mut Context<'_>,
+        reading: ReadMode,
+    ) -> Poll<std::io::Result<IoEvent>> {
+        let Self { session, connection, .. } = self;
+        let is_complete = session.is_idle() && connection.decoder().buffered_bytes() == 0;
+        let next_reply = session.next_reply_number();
+        let has_replies = connection.outgoing().unsent_reply_bytes() > 0;
+        let mut repeats = session.repeats().filter(|it| has_replies && it.has_unanswered());
+        if let Some(repeats) = &mut repeats {
+            repeats.probe(|| connection.is_peer_closed());
+        }
+        let turn = pin!(connection.drive_io(reading)).poll(context);
+        if let Some(repeats) = repeats.filter(|_| connection.outgoing().unsent_reply_bytes() == 0) {
+            repeats.mark_written(next_reply, is_complete);
+        }
+        turn
     }
 
     /// Collects finished work and starts buffered requests, without socket I/O. Returns whether it made progress.

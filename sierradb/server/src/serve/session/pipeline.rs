@@ -12,7 +12,9 @@ use futures_util::FutureExt;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
 use sierradb_net::{OutputBuffer, ProtocolError};
-use sierradb_protocol::command::{AnyCommand, ClientCommand, Command, Profile, Spec, table};
+use sierradb_protocol::command::{
+    AnyCommand, ClientCommand, Command, LibraryAttribute, Profile, Spec, table,
+};
 use sierradb_protocol::{ErrorCode, KeyRule, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
@@ -26,6 +28,7 @@ use crate::base::slow_log::RequestSummary;
 use crate::serve::handler::{self, Caller, Suspects, Target};
 use crate::serve::memory::requests::refuse_oversized;
 use crate::serve::pubsub::push_format::pubsub_dialect;
+use crate::serve::session::repeats::{Admission, RepeatTracker};
 use crate::serve::session::reply_queue::{DataAccess, ReplyQueue, RequestInfo, Work};
 use crate::serve::session::request_log::{self, RequestLogger};
 use crate::serve::session::state::{AppendOrder, ReplyMode, SessionState};
@@ -51,6 +54,10 @@ pub(crate) struct Session {
     screened: Option<ScreenedRequest>,
     /// A parsed request that must wait for earlier requests to finish.
     waiting: Option<WaitingRequest>,
+    /// The lookup that decides whether the append in `waiting` is a repeat.
+    repeat_check: Option<Fut<'static, ()>>,
+    /// Set once the client has named its library.
+    repeats: Option<Box<RepeatTracker>>,
     /// Whether exclusive work, such as creating a subscription or changing users, is blocking later requests.
     is_exclusive: bool,
     /// Whether the connection is closing and accepts no further requests.
@@ -96,6 +103,8 @@ impl Session {
             offloaded: None,
             screened: None,
             waiting: None,
+            repeat_check: None,
+            repeats: None,
             is_exclusive: false,
             is_closing: false,
             last_long_lived: None,
@@ -135,6 +144,31 @@ impl Session {
 
     fn has_unstarted_request(&self) -> bool {
         self.offloaded.is_some() || self.screened.is_some() || self.waiting.is_some()
+    }
+
+    pub(crate) fn repeats(&mut self) -> Option<&mut RepeatTracker> {
+        self.repeats.as_deref_mut()
+    }
+
+    /// The number of the first request whose reply is not in the output buffer yet.
+    pub(crate) fn next_reply_number(&self) -> u64 {
+        self.replies.first
+    }
+
+    /// After the connection has ended, finishes the large appends that the client's library may repeat.
+    pub(crate) fn poll_unanswered_appends(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if !self.repeats.as_ref().is_some_and(|it| it.has_unanswered()) {
+            return Poll::Ready(());
+        }
+        self.replies.reset_poll_budget();
+        self.replies.poll_reads(context);
+        if self.replies.must_yield() {
+            context.waker().wake_by_ref();
+        }
+        match self.replies.pending_work().any(|work| matches!(work, Work::LargeAppend { .. })) {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        }
     }
 
     /// Resets the count of bytes read since the last yield. Called each time the connection task is polled.
@@ -214,6 +248,15 @@ impl Session {
 
     /// Rejects, queues or admits a request after parsing. `name` is its first word.
     fn handle_parsed(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
+        // This precedes the permission check, because libraries ignore a refusal of the command.
+        if let Ok(AnyCommand::Base(Command::Client(ClientCommand::SetInfo { attribute, value }))) =
+            &command
+            && *attribute == LibraryAttribute::Name
+            && !self.shared.config.require_event_id
+        {
+            let track = || Box::new(RepeatTracker::new(&self.shared, &self.client, value, now));
+            self.repeats.get_or_insert_with(track);
+        }
         match command {
             Ok(command) => match self.check_allowed(&command) {
                 Some(refusal) => {
@@ -426,7 +469,8 @@ impl Session {
     /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
     /// whether either happened.
     fn resume_waiting(&mut self, now: Mono) -> bool {
-        let can_start = self.waiting.as_ref().is_some_and(|it| self.can_start(&it.target));
+        let can_start = self.repeat_check.is_none()
+            && self.waiting.as_ref().is_some_and(|it| self.can_start(&it.target));
         let Some(waiting) = self.waiting.take_if(|_| can_start) else { return false };
         let is_outdated = self.shared.users.generation() != self.state.generation
             && !mutant!(self.shared.io, waiting_request_unchecked);
@@ -438,7 +482,7 @@ impl Session {
     }
 
     /// Starts a request that does not conflict with those in flight.
-    fn start_request(&mut self, command: AnyCommand, mut target: Target, now: Mono) {
+    fn start_request(&mut self, mut command: AnyCommand, mut target: Target, now: Mono) {
         #[cfg(feature = "recompute")]
         self.shared.io.recompute(|_| {
             self.state.check_invariants(&self.shared, &command);
@@ -446,6 +490,22 @@ impl Session {
         });
         if self.state.append_order == AppendOrder::Stopped && target.is_append() {
             target = Target::Refused(Refusal::EarlierError);
+        }
+        let slot = self.replies.next_slot_number();
+        // A client that has turned replies off does not miss them.
+        if let (Some(repeats), Some(user)) = (&mut self.repeats, &self.state.user)
+            && target.is_append()
+            && self.state.replies == ReplyMode::On
+        {
+            match repeats.admit(&user.name, (&mut command, &mut target), &mut self.ids, slot, now) {
+                Admission::Start => {}
+                Admission::Refuse(refusal) => target = Target::Refused(refusal),
+                Admission::After(check) => {
+                    self.repeat_check = Some(check);
+                    self.waiting = Some(WaitingRequest { command, target });
+                    return;
+                }
+            }
         }
         let profile = Profile::of(&command);
         if let Some(auth) = profile.login
@@ -486,6 +546,9 @@ impl Session {
         self.is_exclusive |= matches!(target, Target::StrictAppend(..));
         let work = handler::run(&mut caller, command, target);
         self.is_closing |= caller.must_close;
+        if let Some(repeats) = &mut self.repeats {
+            repeats.record_ids(&mut self.ids, slot);
+        }
         if self.client.subscription_count() > 0 {
             self.client.set_subscriptions(self.subscriptions.counts_by_kind());
         }
@@ -507,6 +570,7 @@ impl Session {
     /// Polls the in-flight requests and writes the replies that are ready. Returns whether any progress was made.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>, out: &mut OutputBuffer) -> bool {
         let has_taken = self.poll_offloaded(context) | self.poll_screened(context);
+        self.repeat_check.take_if(|check| check.as_mut().poll(context).is_ready());
         self.replies.poll_reads(context);
         let first = self.replies.pop_ready(context);
         if first.is_none() && self.waiting.is_none() {

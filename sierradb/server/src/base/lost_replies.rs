@@ -1,0 +1,216 @@
+//! The generated event ids of appends whose replies were lost, kept for the client library's repeat.
+//!
+//! A Redis library that gives up on a reply closes its connection, opens another, and sends the request again. If the
+//! repeat gets the event ids of the first attempt, the store treats it as a retry. A request is known by its
+//! *fingerprint*, a hash of its content, user and host. The server can see the two connections in any order:
+//!
+//! | When the repeat arrives, the first attempt is | Table | Outcome |
+//! |---|---|---|
+//! | on a connection that has ended | `abandoned` | The repeat takes its ids |
+//! | on a connection that has not ended yet | `unanswered` | The repeat waits until it is answered or abandoned |
+//! | not started yet | `openings` | The repeat runs, and the first attempt is dropped |
+//!
+//! Invariants:
+//! - An id is handed out once, and only if its append was not answered.
+//! - A connection waits only for older connections, so waits have no cycle.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use sierradb_io::{Mono, Shutdown};
+use uuid::Uuid;
+
+use crate::base::mutex::lock;
+
+/// How long a repeat is expected. redis-py gives up after about this time.
+pub(crate) const REPEAT_WINDOW: Duration = Duration::from_secs(60);
+
+/// The most event ids that are kept for ended connections. The oldest are forgotten first.
+const ABANDONED_IDS_MAX: usize = 1 << 17;
+
+/// The most first appends of connections that are remembered. The oldest are forgotten first.
+const OPENINGS_MAX: usize = 4_096;
+
+/// The hash of a request, and of the user and host that sent it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Fingerprint(pub(crate) u64);
+
+/// The unanswered appends of one ended connection.
+#[derive(Debug)]
+pub(crate) struct AbandonedAppends {
+    /// The generated ids in request order, each with the fingerprint of its request.
+    pub(crate) ids: Vec<(Fingerprint, Uuid)>,
+    /// The last time at which the client was known to be connected.
+    pub(crate) open_at: Mono,
+    pub(crate) ended_at: Mono,
+}
+
+/// What the oldest unanswered append of a connection meets when it is about to start.
+pub(crate) enum Precedent {
+    None,
+    /// Equal appends of older connections are unanswered. Each signal fires once one is answered or abandoned.
+    Unanswered(Vec<Shutdown>),
+    /// The client has closed this connection, and its repeat has already started.
+    Repeated,
+}
+
+/// The connection that is about to start an append.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender {
+    pub(crate) client_id: u64,
+    /// When the connection was accepted, if this is its first append.
+    pub(crate) new_since: Option<Mono>,
+    /// If the client has closed, the last time at which it was known to be connected.
+    pub(crate) closed_after: Option<Mono>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LostReplies {
+    tables: Mutex<Tables>,
+    /// Whether `Tables::abandoned` has entries. It spares most appends the lock.
+    has_abandoned: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Tables {
+    /// The oldest unanswered append of each connection, by its client id, with the signal for those who wait for it.
+    unanswered: BTreeMap<(Fingerprint, u64), Option<Shutdown>>,
+    /// The first appends of recent connections, each with the time at which its connection was accepted.
+    openings: VecDeque<(Fingerprint, Mono)>,
+    /// The ids that no repeat has taken. They are numbered consecutively, so that equal requests get them in order.
+    abandoned: BTreeMap<(Fingerprint, u64), (Uuid, Arc<AbandonedAppends>)>,
+    /// The origins of `abandoned`, oldest first, each with the number of its first id.
+    connections: VecDeque<(u64, Arc<AbandonedAppends>)>,
+    next_number: u64,
+}
+
+impl LostReplies {
+    /// Registers the oldest unanswered append of a connection, until [`Self::unregister`].
+    pub(crate) fn register(&self, request: Fingerprint, sender: Sender) -> Precedent {
+        let mut tables = lock(&self.tables);
+        tables.unanswered.entry((request, sender.client_id)).or_default();
+        if let Some(open_at) = sender.closed_after
+            && let Some(at) =
+                tables.openings.iter().position(|it| it.0 == request && it.1 > open_at)
+        {
+            tables.openings.remove(at);
+            return Precedent::Repeated;
+        }
+        let Some(since) = sender.new_since else { return Precedent::None };
+        let older = tables.unanswered.range_mut((request, 0)..(request, sender.client_id));
+        let signals: Vec<_> =
+            older.map(|(_, signal)| signal.get_or_insert_with(Shutdown::new).clone()).collect();
+        if !signals.is_empty() {
+            return Precedent::Unanswered(signals);
+        }
+        if tables.first_abandoned(request).is_none() {
+            if tables.openings.len() == OPENINGS_MAX {
+                tables.openings.pop_front();
+            }
+            tables.openings.push_back((request, since));
+        }
+        Precedent::None
+    }
+
+    pub(crate) fn unregister(&self, request: Fingerprint, client_id: u64) {
+        let signal = lock(&self.tables).unanswered.remove(&(request, client_id));
+        signal.flatten().iter().for_each(Shutdown::cancel);
+    }
+
+    /// Keeps the ids of a connection's unanswered appends. Call it before [`Self::unregister`].
+    pub(crate) fn abandon(&self, appends: AbandonedAppends) {
+        let (mut tables, appends) = (lock(&self.tables), Arc::new(appends));
+        let first = tables.next_number;
+        for ((request, event_id), number) in appends.ids.iter().zip(first..) {
+            tables.abandoned.insert((*request, number), (*event_id, Arc::clone(&appends)));
+        }
+        tables.next_number += appends.ids.len() as u64;
+        tables.connections.push_back((first, Arc::clone(&appends)));
+        tables.expire(appends.ended_at);
+        self.has_abandoned.store(true, Ordering::Release);
+    }
+
+    /// Returns the first id that a repeat of `request` would get, and the appends that it belongs to.
+    pub(crate) fn find(
+        &self,
+        request: Fingerprint,
+        now: Mono,
+    ) -> Option<(Uuid, Arc<AbandonedAppends>)> {
+        if !self.has_abandoned.load(Ordering::Acquire) {
+            return None;
+        }
+        let mut tables = lock(&self.tables);
+        tables.expire(now);
+        self.has_abandoned.store(!tables.abandoned.is_empty(), Ordering::Release);
+        tables.first_abandoned(request).cloned()
+    }
+
+    /// Takes the `count` ids of one abandoned `request`. Returns none if another repeat has just taken them.
+    pub(crate) fn take(&self, request: Fingerprint, count: usize) -> Vec<Uuid> {
+        let mut tables = lock(&self.tables);
+        let ids = tables.abandoned.extract_if((request, 0)..=(request, u64::MAX), |_, _| true);
+        ids.take(count).map(|(_, (event_id, _))| event_id).collect()
+    }
+
+    /// Forgets `appends`, so that equal requests count as new ones.
+    pub(crate) fn discard(&self, appends: &Arc<AbandonedAppends>) {
+        let mut tables = lock(&self.tables);
+        if let Some(at) = tables.connections.iter().position(|it| Arc::ptr_eq(&it.1, appends)) {
+            tables.forget(at);
+        }
+    }
+}
+
+impl Tables {
+    fn first_abandoned(&self, request: Fingerprint) -> Option<&(Uuid, Arc<AbandonedAppends>)> {
+        self.abandoned.range((request, 0)..=(request, u64::MAX)).next().map(|(_, it)| it)
+    }
+
+    fn expire(&mut self, now: Mono) {
+        while self.connections.front().is_some_and(|(first, appends)| {
+            now.since(appends.ended_at) > REPEAT_WINDOW
+                || self.next_number - first > ABANDONED_IDS_MAX as u64
+        }) {
+            self.forget(0);
+        }
+    }
+
+    fn forget(&mut self, at: usize) {
+        let Some((first, appends)) = self.connections.remove(at) else { return };
+        for ((request, _), number) in appends.ids.iter().zip(first..) {
+            self.abandoned.remove(&(*request, number));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REQUEST: Fingerprint = Fingerprint(7);
+
+    fn abandon(table: &LostReplies, request: Fingerprint, count: usize) {
+        let ids = (0..count).map(|nth| (request, Uuid::from_u128(nth as u128))).collect();
+        table.abandon(AbandonedAppends { ids, open_at: Mono(0), ended_at: Mono(0) });
+    }
+
+    #[test]
+    fn abandoned_ids_are_taken_once_and_in_order_until_they_expire() {
+        let table = LostReplies::default();
+        abandon(&table, REQUEST, 3);
+        assert_eq!(table.take(REQUEST, 2), [0, 1].map(Uuid::from_u128));
+        assert_eq!(table.find(REQUEST, Mono(0) + REPEAT_WINDOW).unwrap().0, Uuid::from_u128(2));
+        assert!(table.find(REQUEST, Mono(1) + REPEAT_WINDOW).is_none());
+    }
+
+    #[test]
+    fn the_oldest_ids_make_room_for_new_ones() {
+        let table = LostReplies::default();
+        abandon(&table, REQUEST, 1);
+        abandon(&table, Fingerprint(8), ABANDONED_IDS_MAX);
+        assert!(table.find(REQUEST, Mono(0)).is_none());
+        assert_eq!(lock(&table.tables).abandoned.len(), ABANDONED_IDS_MAX);
+    }
+}

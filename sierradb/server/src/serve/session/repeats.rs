@@ -1,0 +1,335 @@
+//! Keeps a client library from storing an append without ids twice, when it repeats the request after a lost reply.
+//!
+//! A connection whose client has named its library remembers the generated ids of its unanswered appends. If it ends
+//! first, it leaves them in [`LostReplies`], and an equal request gets the same ids. Other clients are left alone,
+//! because they may close their sending side and still read their replies.
+//!
+//! Writing to a socket succeeds even if the client has closed it. So an append counts as answered only if its reply was
+//! written while the client was known to be connected.
+
+use std::collections::VecDeque;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sierradb::{EventRecord, ReadError, ReadRange, Subject};
+use sierradb_io::{Fut, Mono, Shutdown, site};
+use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use uuid::Uuid;
+
+use super::fingerprint::{self, FieldHasher};
+use crate::base::clients::Client;
+use crate::base::ids::IdGenerator;
+use crate::base::lost_replies::{
+    AbandonedAppends, Fingerprint, LostReplies, Precedent, REPEAT_WINDOW, Sender,
+};
+use crate::data::store::Store;
+use crate::serve::handler::Target;
+use crate::serve::shared::Shared;
+
+/// For this long, a client that was found connected is assumed to be so. Reply timeouts are longer, and the system call
+/// is too costly for each request.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A client that closes after this much silence is taken to have timed out.
+const REPLY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// A library that has timed out connects again within this time.
+const RECONNECT_TIME: Duration = Duration::from_millis(250);
+
+/// The most ids that a connection remembers. The oldest requests are forgotten first.
+const UNANSWERED_IDS_MAX: usize = 1 << 16;
+
+/// The beginnings of the names of the libraries that repeat a pipeline as a whole, even the part that was answered.
+const REPEAT_PIPELINES: [&[u8]; 3] = [b"redis-py", b"valkey-py", b"go-redis"];
+
+/// What a session must do with an append.
+pub(super) enum Admission {
+    Start,
+    /// Ask again once this has finished.
+    After(Fut<'static, ()>),
+    Refuse(Refusal),
+}
+
+struct UnansweredId {
+    /// The number of the request's slot in the reply queue.
+    slot: u64,
+    request: Fingerprint,
+    event_id: Uuid,
+}
+
+/// The unanswered appends of one connection of a client library.
+pub(crate) struct RepeatTracker {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    /// The hash of the client's host.
+    host: FieldHasher,
+    repeats_pipelines: bool,
+    unanswered: VecDeque<UnansweredId>,
+    /// The request under which this connection is registered in [`LostReplies`].
+    registered: Option<Fingerprint>,
+    /// The request that is being started, whose ids the generator records.
+    starting: Option<Fingerprint>,
+    /// The generator's buffer, between requests.
+    spare: Vec<Uuid>,
+    /// The abandoned appends that this connection is known to repeat.
+    repeated: Option<Arc<AbandonedAppends>>,
+    has_appended: bool,
+    has_replied: bool,
+    /// The last time at which the client was known to be connected.
+    open_at: Mono,
+    is_closed: bool,
+    /// Whether the client has closed, and a newer connection is already running these requests.
+    is_replaced: bool,
+}
+
+impl RepeatTracker {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        client: &Arc<Client>,
+        library: &[u8],
+        now: Mono,
+    ) -> Self {
+        // The run id keeps clients from constructing collisions.
+        let mut host = FieldHasher(0);
+        (&shared.run_id, client.addr.ip().to_canonical()).hash(&mut host);
+        Self {
+            shared: Arc::clone(shared),
+            client: Arc::clone(client),
+            host,
+            repeats_pipelines: REPEAT_PIPELINES.iter().any(|it| library.starts_with(it)),
+            unanswered: VecDeque::new(),
+            registered: None,
+            starting: None,
+            spare: Vec::new(),
+            repeated: None,
+            has_appended: false,
+            has_replied: false,
+            open_at: now,
+            is_closed: false,
+            is_replaced: false,
+        }
+    }
+
+    fn table(&self) -> &LostReplies {
+        &self.shared.clients.lost_replies
+    }
+
+    pub(crate) fn has_unanswered(&self) -> bool {
+        !self.unanswered.is_empty()
+    }
+
+    /// Asks `is_peer_closed`, unless its last answer is recent. Call it before requests start or replies are written.
+    pub(crate) fn probe(&mut self, is_peer_closed: impl FnOnce() -> bool) {
+        let now = self.shared.io.clock().now();
+        let is_first_reply = self.has_unanswered() && !self.has_replied;
+        if !self.is_closed && (is_first_reply || now.since(self.open_at) >= PROBE_INTERVAL) {
+            self.is_closed = is_peer_closed();
+            if !self.is_closed {
+                self.open_at = now;
+            }
+        }
+    }
+
+    pub(crate) fn mark_closed(&mut self) {
+        self.is_closed = true;
+    }
+
+    /// Decides whether an append of `user` may start in reply slot `slot`, and gives it the ids of the attempt that it
+    /// repeats. After [`Admission::Start`], the caller must run it and call [`Self::record_ids`].
+    pub(super) fn admit(
+        &mut self,
+        user: &str,
+        (command, target): (&mut AnyCommand, &mut Target),
+        ids: &mut IdGenerator,
+        slot: u64,
+        now: Mono,
+    ) -> Admission {
+        let mut sender = self.host;
+        sender.write(user.as_bytes());
+        let Some((request, count)) = fingerprint::of_append(sender, command, target) else {
+            return Admission::Start;
+        };
+        if self.registered.is_none() {
+            match self.register(request) {
+                Precedent::None => {}
+                Precedent::Unanswered(signals) => return Admission::After(self.wait_for(signals)),
+                Precedent::Repeated => self.is_replaced = true,
+            }
+        }
+        if self.is_replaced {
+            self.shared.io.mark(site!("repeats.overtaken"));
+            return Admission::Refuse(Refusal::RepeatedElsewhere);
+        }
+        if let Some((first_id, appends)) = self.table().find(request, now) {
+            let is_known = self.repeated.as_ref().is_some_and(|it| Arc::ptr_eq(it, &appends))
+                || self.follows_timeout(&appends);
+            self.repeated = Some(Arc::clone(&appends));
+            if !is_known && let Some(check) = self.check_last(command, target, first_id, appends) {
+                return Admission::After(check);
+            }
+            self.reuse_ids(request, count, command, target, slot);
+        }
+        (self.has_appended, self.starting) = (true, Some(request));
+        ids.recorded = Some(std::mem::take(&mut self.spare));
+        Admission::Start
+    }
+
+    /// Remembers the ids that were generated for the request in `slot`.
+    pub(super) fn record_ids(&mut self, ids: &mut IdGenerator, slot: u64) {
+        let Some((request, mut recorded)) = self.starting.take().zip(ids.recorded.take()) else {
+            return;
+        };
+        let entry = |event_id| UnansweredId { slot, request, event_id };
+        self.unanswered.extend(recorded.drain(..).map(entry));
+        recorded.shrink_to(1);
+        self.spare = recorded;
+        while self.unanswered.len() > UNANSWERED_IDS_MAX
+            && let Some(oldest) = self.unanswered.front().map(|it| it.slot)
+        {
+            self.forget_before(oldest + 1);
+        }
+        if self.unanswered.is_empty() {
+            self.unregister();
+        }
+    }
+
+    /// Records that the replies before `slot` were written. `is_complete` says that no further request had arrived.
+    pub(crate) fn mark_written(&mut self, slot: u64, is_complete: bool) {
+        let is_due = self.unanswered.front().is_some_and(|it| it.slot < slot);
+        if self.is_closed || !is_due {
+            return;
+        }
+        self.has_replied = true;
+        if self.repeats_pipelines && !is_complete {
+            return;
+        }
+        self.forget_before(slot);
+        self.unregister();
+        match self.unanswered.front() {
+            Some(oldest) => drop(self.register(oldest.request)),
+            None => self.unanswered.shrink_to(64),
+        }
+    }
+
+    fn forget_before(&mut self, slot: u64) {
+        while self.unanswered.pop_front_if(|it| it.slot < slot).is_some() {}
+    }
+
+    fn register(&mut self, request: Fingerprint) -> Precedent {
+        self.registered = Some(request);
+        let sender = Sender {
+            client_id: self.client.id,
+            new_since: (!self.has_appended).then_some(self.client.since),
+            closed_after: self.is_closed.then_some(self.open_at),
+        };
+        self.table().register(request, sender)
+    }
+
+    fn unregister(&mut self) {
+        if let Some(request) = self.registered.take() {
+            self.table().unregister(request, self.client.id);
+        }
+    }
+
+    fn wait_for(&self, signals: Vec<Shutdown>) -> Fut<'static, ()> {
+        let io = self.shared.io.clone();
+        io.mark(site!("repeats.awaits_first"));
+        Box::pin(async move {
+            let all = join_all(signals.iter().map(Shutdown::cancelled));
+            io.timeout(REPEAT_WINDOW, all).await;
+        })
+    }
+
+    /// Whether this connection has evidently replaced the one of `appends` after a timeout. Its requests are then
+    /// repeats, even if other writers have appended in between.
+    fn follows_timeout(&self, appends: &AbandonedAppends) -> bool {
+        let AbandonedAppends { open_at, ended_at, .. } = *appends;
+        !self.has_appended
+            && ended_at.since(open_at) >= REPLY_TIMEOUT_MIN
+            && (open_at..=ended_at + RECONNECT_TIME).contains(&self.client.since)
+    }
+
+    /// Returns work that discards `appends` if the stream has moved on, because an equal request may then be meant as a
+    /// new event, as in "switched on, off, and on again".
+    fn check_last(
+        &self,
+        command: &mut AnyCommand,
+        target: &mut Target,
+        first_id: Uuid,
+        appends: Arc<AbandonedAppends>,
+    ) -> Option<Fut<'static, ()>> {
+        let mut stream_id = None;
+        fingerprint::for_each_event(command, target, |event| {
+            if stream_id.is_none() && event.event_id.is_none() {
+                stream_id = Some(event.stream_id.detached());
+            }
+        });
+        let (Target::Append(_, partition)
+        | Target::StrictAppend(_, partition, _)
+        | Target::Transaction(_, Some(partition))) = *target
+        else {
+            return None;
+        };
+        let (shared, stream_id) = (Arc::clone(&self.shared), stream_id?);
+        Some(Box::pin(async move {
+            let check = has_moved_on(&shared.database, partition, stream_id, first_id, &appends);
+            // If the read fails, the append probably fails too, and its repeat needs the ids.
+            if check.await == Ok(true) {
+                shared.clients.lost_replies.discard(&appends);
+            }
+        }))
+    }
+
+    fn reuse_ids(
+        &mut self,
+        request: Fingerprint,
+        count: usize,
+        command: &mut AnyCommand,
+        target: &mut Target,
+        slot: u64,
+    ) {
+        self.shared.io.mark(site!("repeats.recognised"));
+        let mut ids = self.table().take(request, count).into_iter();
+        fingerprint::for_each_event(command, target, |event| {
+            if event.event_id.is_none()
+                && let Some(event_id) = ids.next()
+            {
+                event.event_id = Some(event_id);
+                self.unanswered.push_back(UnansweredId { slot, request, event_id });
+            }
+        });
+    }
+}
+
+impl Drop for RepeatTracker {
+    fn drop(&mut self) {
+        if self.has_unanswered() {
+            let ids = self.unanswered.iter().map(|it| (it.request, it.event_id)).collect();
+            let (open_at, ended_at) = (self.open_at, self.shared.io.clock().now());
+            self.table().abandon(AbandonedAppends { ids, open_at, ended_at });
+        }
+        self.unregister();
+    }
+}
+
+/// Whether the event `first_id` is stored, and the last event of its stream is not one of `appends`.
+async fn has_moved_on(
+    database: &Store,
+    partition: PartitionId,
+    stream_id: StreamId,
+    first_id: Uuid,
+    appends: &AbandonedAppends,
+) -> Result<bool, ReadError> {
+    if database.read_event_in(partition, first_id).await?.is_none() {
+        return Ok(false);
+    }
+    let Some(version) = database.stream_version(partition, &stream_id).await? else {
+        return Ok(false);
+    };
+    let (subject, mut last) = (Subject::Stream(stream_id), Vec::<EventRecord>::new());
+    database.visit(partition, &subject, ReadRange::from(version, 1), &mut last).await?;
+    Ok(last.first().is_some_and(|last| appends.ids.iter().all(|(_, it)| *it != last.event_id)))
+}
