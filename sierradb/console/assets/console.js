@@ -8,7 +8,7 @@ const page = document.getElementById("page");
 
 /** @type {EventSource | undefined} */
 let updates;
-let isPaused = false;
+let isPaused = page?.dataset.paused !== undefined;
 let isPointerDown = false;
 
 /**
@@ -113,6 +113,10 @@ function showPending() {
 
 liveButton.addEventListener("click", () => {
   isPaused = !isPaused;
+  // The URL of the updates describes the rows that are shown, so the history and a reload can bring them back.
+  const address = new URL((isPaused ? page?.dataset.live : page?.dataset.address) ?? "", location.href);
+  if (isPaused) address.searchParams.set("paused", "1");
+  history.replaceState(null, "", address);
   connect();
 });
 document.addEventListener("visibilitychange", connect);
@@ -135,7 +139,9 @@ document.addEventListener("keydown", (event) => {
   const isTyping = event.target instanceof HTMLInputElement || event.target instanceof HTMLTextAreaElement;
   if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey) return;
   event.preventDefault();
-  document.getElementById("search")?.focus();
+  const search = /** @type {HTMLInputElement} */ (document.getElementById("search"));
+  search.focus();
+  search.select();
 });
 
 connect();

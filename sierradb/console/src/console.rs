@@ -2,24 +2,25 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sierradb_client::{Dial, TaggedEvent};
+use sierradb_client::Dial;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio_io_timeout::TimeoutWriter;
 
 use crate::error::{PageError, StartError};
 use crate::http::connections::{Connection, Connections};
+use crate::http::download::DumpLine;
 use crate::http::logins::Logins;
 use crate::http::origin_guard::OriginGuard;
 use crate::http::request::respond;
 use crate::limits::{MAX_DOWNLOADS, MAX_LIVE_VIEWS, MAX_PAGES, REQUEST_TIMEOUT, STALL_TIMEOUT};
 use crate::list::bookmarks::Bookmarks;
+use crate::permitted_pages::PermittedPages;
 use crate::server::ServerConnection;
 
 /// The settings of a console.
@@ -34,10 +35,10 @@ pub struct ConsoleOptions {
     pub public_url: Option<String>,
     /// The port that the console listens on. It is part of the cookie's name.
     pub port: u16,
-    /// Parses a time into milliseconds since 1970, as the command line does.
+    /// Parses a time into milliseconds since 1970, as the command line does. A time without a zone must be read as UTC.
     pub parse_time: fn(&str) -> Result<u64, String>,
-    /// Formats an event as `sierradb dump` does.
-    pub dump_line: fn(&TaggedEvent) -> String,
+    /// Formats a line of a download as `sierradb dump` does, without the line break.
+    pub dump_line: fn(&DumpLine<'_>) -> String,
 }
 
 /// A connection from a browser.
@@ -51,8 +52,8 @@ pub struct Console {
     pub(crate) guard: OriginGuard,
     pub(crate) logins: Logins,
     pub(crate) bookmarks: Bookmarks,
-    /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to a visitor without a login.
-    pub(crate) lacks_info: Arc<AtomicBool>,
+    /// The pages for visitors without a login.
+    pub(crate) anonymous_pages: PermittedPages,
     connections: Connections,
     pub(crate) pages: Semaphore,
     pub(crate) live_views: Arc<Semaphore>,
@@ -70,7 +71,7 @@ impl Console {
             guard: OriginGuard::new(options.public_url.as_deref())?,
             logins: Logins::new(&options),
             bookmarks: Bookmarks::default(),
-            lacks_info: Arc::default(),
+            anonymous_pages: PermittedPages::default(),
             connections: Connections::default(),
             pages: Semaphore::new(MAX_PAGES),
             live_views: Arc::new(Semaphore::new(MAX_LIVE_VIEWS)),

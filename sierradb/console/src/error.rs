@@ -4,6 +4,9 @@ use hyper::StatusCode;
 use sierradb_client::{ClientError, ErrorCode};
 use sierradb_protocol::reply::ReplyError;
 
+use crate::limits::EVENT_MAX_BYTES;
+use crate::view::format::{size, visible};
+
 /// An error that prevents the console from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -34,6 +37,17 @@ pub(crate) enum PageError {
     Unavailable(String),
     #[error("{0}")]
     Invalid(String),
+    #[error("Nothing was stored: {0}. Look at the stream, and correct the expected version.")]
+    WrongVersion(String),
+    #[error(
+        "Nothing was stored, because a different event has this event id. The form has a new id, with which you can send it again."
+    )]
+    UsedEventId,
+    #[error(
+        "Nothing was stored, because the form takes at most {} of payload and metadata. Use a client for larger events.",
+        size(EVENT_MAX_BYTES as u64)
+    )]
+    TooLarge,
     #[error("{0}")]
     NotFound(String),
     #[error("This event is trimmed, so it can no longer be read.")]
@@ -52,6 +66,8 @@ impl PageError {
                 StatusCode::SERVICE_UNAVAILABLE
             }
             Self::Invalid(_) => StatusCode::BAD_REQUEST,
+            Self::WrongVersion(_) | Self::UsedEventId => StatusCode::CONFLICT,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::NotFound(_) | Self::Trimmed => StatusCode::NOT_FOUND,
         }
     }
@@ -76,9 +92,13 @@ impl From<ClientError> for PageError {
             ClientError::Refused { code: ErrorCode::NoAuth | ErrorCode::WrongPass, .. } => {
                 Self::Login
             }
-            ClientError::Refused { code: ErrorCode::NoPerm, text } => Self::Denied(text),
+            ClientError::Refused { code: ErrorCode::NoPerm, text } => Self::Denied(visible(&text)),
+            ClientError::Refused { code: ErrorCode::WrongVer, text } => {
+                Self::WrongVersion(visible(&text))
+            }
+            ClientError::Refused { code: ErrorCode::DupEvent, .. } => Self::UsedEventId,
             ClientError::Refused { code: ErrorCode::NotFound, text } => {
-                Self::NotFound(format!("The server replied: {text}."))
+                Self::NotFound(format!("The server replied: {}.", visible(&text)))
             }
             ClientError::Connection(cause)
                 if cause.kind() == redis::ErrorKind::AuthenticationFailed =>
@@ -88,6 +108,9 @@ impl From<ClientError> for PageError {
             ClientError::Connection(cause) => Self::Unreachable(cause.to_string()),
             error if error.is_retryable() || error.is_outcome_unknown() => {
                 Self::Unavailable(error.to_string())
+            }
+            ClientError::Refused { text, .. } => {
+                Self::Invalid(format!("The server refused the request: {}.", visible(&text)))
             }
             error => Self::Invalid(format!("The request failed: {error}.")),
         }

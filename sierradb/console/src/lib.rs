@@ -12,7 +12,8 @@
 //! | `view` | the frame of all pages, and their shared parts |
 //!
 //! Invariants:
-//! - The console checks no permissions. It can do only what the server allows the visitor's user.
+//! - The console enforces no permissions. It can do only what the server allows the visitor's user, and asks the server
+//!   before it offers a page or an action.
 //! - Data reaches a page only through `maud`, which escapes it, and reaches a URL only through `Link`.
 //! - All pages are in one folder and all links are relative, so the console works under any path.
 #![expect(
@@ -30,11 +31,13 @@ mod list;
 mod page_request;
 mod pages;
 mod payload;
+mod permitted_pages;
 mod server;
 mod view;
 
 pub use console::{Console, ConsoleOptions, Socket};
 pub use error::StartError;
+pub use http::download::{DumpContent, DumpLine};
 pub use limits::MAX_CONNECTIONS;
 #[cfg(feature = "fuzzing")]
 pub use payload::fuzzing::check_payload;

@@ -12,7 +12,14 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection is closed if the browser reads nothing of a response for this long.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(crate) const FORM_MAX_BYTES: usize = 1 << 20;
+/// The maximum size of the payload and metadata in the form that appends an event.
+pub(crate) const EVENT_MAX_BYTES: usize = 1 << 20;
+
+/// The maximum size of an encoded form. A larger one is refused.
+pub(crate) const FORM_MAX_BYTES: usize = 64 << 10;
+
+/// The same for the form that appends an event. A browser encodes one byte as up to six: a line break is `%0D%0A`.
+pub(crate) const APPEND_FORM_MAX_BYTES: usize = 6 * EVENT_MAX_BYTES + FORM_MAX_BYTES;
 
 /// The maximum number of login sessions. At the limit, a new session evicts the least recently used one.
 pub(crate) const MAX_LOGINS: usize = 256;

@@ -52,13 +52,28 @@ impl Link {
         link
     }
 
+    pub(crate) fn only(&self, names: &[&str]) -> Self {
+        let mut link = self.clone();
+        link.parameters.retain(|(name, _)| names.contains(&name.as_str()));
+        link
+    }
+
+    /// If the parameter `prefix` ends with `*`, returns the link that it stands for. A prefix needs no wildcard.
+    pub(crate) fn without_final_wildcard(&self) -> Option<Self> {
+        let prefix = self.get("prefix").filter(|it| it.ends_with('*'))?;
+        Some(self.with("prefix", prefix.trim_end_matches('*')))
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 
     pub(crate) fn require(&self, name: &str) -> Result<&str> {
-        self.get(name)
-            .ok_or_else(|| PageError::Invalid(format!("A value for “{name}” is missing.")))
+        self.get(name).ok_or_else(|| {
+            PageError::Invalid(format!(
+                "“{name}” is missing from this URL. Check that the URL is complete."
+            ))
+        })
     }
 
     pub(crate) fn parse_param<T: FromStr>(&self, name: &str) -> Result<Option<T>> {

@@ -4,20 +4,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use maud::Markup;
 use sierradb_client::Cursor;
+use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 use uuid::Uuid;
 
 use crate::console::Console;
-use crate::error::{PageError, Result};
+use crate::error::{PageError, Result, StartError};
 use crate::http::logins::Login;
 use crate::link::Link;
 use crate::list::window::Window;
 use crate::pages::traffic::Traffic;
-use crate::server::ServerConnection;
+use crate::permitted_pages::PermittedPages;
+use crate::server::{DEFAULT_USER, ServerConnection};
+use crate::view::format::quoted;
+
+/// The URL parameter of a live view that is paused. `console.js` adds it.
+const PAUSED: &str = "paused";
 
 /// The state of one page request. A live view reuses this state for each update.
 pub(crate) struct PageRequest {
     pub(crate) console: Arc<Console>,
     pub(crate) link: Link,
+    pub(crate) is_paused: bool,
     /// The fields of a POST.
     pub(crate) form: Option<Link>,
     pub(crate) login: Option<Arc<Login>>,
@@ -42,11 +49,12 @@ pub(crate) enum Content {
 pub(crate) struct Progress(Arc<Mutex<Option<(u64, u64)>>>);
 
 impl PageRequest {
-    pub(crate) fn new(console: Arc<Console>, link: Link, login: Option<Arc<Login>>) -> Self {
+    pub(crate) fn new(console: Arc<Console>, link: &Link, login: Option<Arc<Login>>) -> Self {
         let (progress, traffic) = Default::default();
         Self {
             console,
-            link,
+            link: link.without(&[PAUSED]),
+            is_paused: link.get(PAUSED).is_some(),
             form: None,
             login,
             progress,
@@ -63,24 +71,51 @@ impl PageRequest {
         if let Some(server) = &self.server {
             return Ok(server.clone());
         }
-        let options = &self.console.options;
-        if self.login.is_none() && (options.user.is_some() || options.public_url.is_some()) {
+        if self.needs_login() {
             return Err(PageError::Login);
         }
-        let server = ServerConnection::connect(options, self.login.as_deref()).await;
+        let server = self.connect().await;
         if let (Err(PageError::Login), Some(login)) = (&server, &self.login) {
             self.console.logins.end_session(login);
             self.login = None;
         }
-        let mut server = server?;
-        server.lacks_info =
-            Arc::clone(self.login.as_ref().map_or(&self.console.lacks_info, |it| &it.lacks_info));
+        let server = server?;
+        self.permitted_pages().refresh(&server).await?;
         // Discard the cached rows if the database id has changed: after a restore, the same positions can refer to
         // different events.
         if std::mem::replace(&mut self.database_id, server.database_id()) != self.database_id {
             self.window = None;
         }
         Ok(self.server.insert(server).clone())
+    }
+
+    async fn connect(&self) -> Result<ServerConnection> {
+        let (console, login) = (&self.console, self.login.as_deref());
+        let server = ServerConnection::connect(&console.options, login).await?;
+        // A server that has lost its password, as after a restore, accepts any for `default`. It would then take the
+        // visitor of a public console for a client on the console's machine.
+        if login.is_some_and(|it| it.user == DEFAULT_USER) {
+            console.check_server().await.map_err(|error| match error {
+                StartError::OpenServer => PageError::Login,
+                error => PageError::Unavailable(error.to_string()),
+            })?;
+        }
+        Ok(server)
+    }
+
+    /// Whether the console itself requires a login that the visitor lacks.
+    pub(crate) fn needs_login(&self) -> bool {
+        let options = &self.console.options;
+        self.login.is_none() && (options.user.is_some() || options.public_url.is_some())
+    }
+
+    pub(crate) fn permitted_pages(&self) -> &PermittedPages {
+        self.login.as_ref().map_or(&self.console.anonymous_pages, |it| &it.pages)
+    }
+
+    /// Returns the URL of this request, with its pause.
+    pub(crate) fn address(&self) -> Link {
+        self.link.with(PAUSED, if self.is_paused { "1" } else { "" })
     }
 
     pub(crate) fn disconnect(&mut self) {
@@ -92,10 +127,18 @@ impl PageRequest {
         Content::Live(markup, self.link.clone())
     }
 
+    /// Parses a time that the visitor has typed. Without a zone it is UTC, as the label of its field must say.
     pub(crate) fn parse_time(&self, text: &str) -> Result<u64> {
-        let parsed = (self.console.options.parse_time)(text);
-        parsed
-            .map_err(|cause| PageError::Invalid(format!("“{text}” is not a valid time: {cause}.")))
+        let parsed = match text.trim().parse() {
+            // These numbers are times on the first two days of 1970, which nobody means.
+            Ok(number) if (1..TIMESTAMPS_LIKE_SECONDS.start).contains(&number) => {
+                Err("write it as 2024-10-18 10:30, or as milliseconds since 1970".to_owned())
+            }
+            _ => (self.console.options.parse_time)(text),
+        };
+        parsed.map_err(|cause| {
+            PageError::Invalid(format!("{} is not a valid time: {cause}.", quoted(text)))
+        })
     }
 }
 

@@ -1,8 +1,6 @@
 //! A connection to the SierraDB server, authenticated with one console visitor's login.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,11 +10,18 @@ use sierradb_protocol::reply::Fields;
 use uuid::Uuid;
 
 use crate::console::ConsoleOptions;
-use crate::error::{PageError, Result};
+use crate::error::{PageError, Result, if_permitted};
 use crate::http::logins::Login;
+use crate::view::format::visible;
 
 /// The name of the console's connections in `CLIENT LIST`.
 const CLIENT_NAME: &str = "console";
+
+/// The user of a connection without a login.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+/// The cluster id of a single-node server.
+const NO_CLUSTER: &str = "0000000000000000";
 
 /// A connection to the server. Clones share it, and dropping the last one closes it.
 #[derive(Clone)]
@@ -24,8 +29,9 @@ pub(crate) struct ServerConnection {
     client: SierraClient,
     /// The stream prefixes that the user may read, or `None` if the user may read all streams.
     pub(crate) prefixes: Option<Vec<String>>,
-    /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to this visitor.
-    pub(crate) lacks_info: Arc<AtomicBool>,
+    pub(crate) partitions: u64,
+    /// The name with which the visitor has logged in.
+    pub(crate) user: Option<String>,
 }
 
 impl ServerConnection {
@@ -35,6 +41,7 @@ impl ServerConnection {
     ) -> BoxFuture<'a, Result<Self>> {
         let escape =
             |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+        let user = login.map(|it| it.user.clone());
         let login = login.map(|it| format!("{}:{}@", escape(&it.user), escape(&it.password)));
         let url = format!("redis://{}{}", login.unwrap_or_default(), options.server);
         let mut client = ClientOptions::new(&url).retry_for(Duration::ZERO);
@@ -43,10 +50,12 @@ impl ServerConnection {
         }
         Box::pin(async {
             let client = client.connect().await?;
-            let server = Self { client, prefixes: None, lacks_info: Arc::default() };
+            let server = Self { client, prefixes: None, partitions: 0, user };
             let hello = server.call(&["HELLO", "3", "SETNAME", CLIENT_NAME]).await?;
             let prefixes = field(&hello, "read_prefixes").items().ok();
-            Ok(Self { prefixes: prefixes.map(|it| it.iter().map(reply_text).collect()), ..server })
+            let prefixes = prefixes.map(|it| it.iter().map(reply_text).collect());
+            let partitions = number_field(&hello, "num_partitions").unwrap_or(0);
+            Ok(Self { prefixes, partitions, ..server })
         })
     }
 
@@ -57,10 +66,40 @@ impl ServerConnection {
     pub(crate) fn call(&self, arguments: &[&str]) -> BoxFuture<'static, Result<Value>> {
         let arguments: Vec<_> =
             arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
-        let command = AnyCommand::from_args(&arguments)
-            .map_err(|error| PageError::Invalid(format!("The request is invalid: {error}.")));
+        let command = AnyCommand::from_args(&arguments).map_err(|error| {
+            PageError::Invalid(visible(&format!("The request is invalid: {error}.")))
+        });
         let client = self.client.clone();
         Box::pin(async move { Ok(client.run_any(command?).await?) })
+    }
+
+    /// Fails with the server's reason if the user may not send `request`. This neither runs the request nor adds to
+    /// `ACL LOG`. If the request is invalid, only its command is checked.
+    pub(crate) fn check_permission(&self, request: &[&str]) -> BoxFuture<'static, Result<()>> {
+        let user = self.user.as_deref().unwrap_or(DEFAULT_USER);
+        let verdict = self.call(&[&["ACL", "DRYRUN", user], request].concat());
+        Box::pin(async {
+            match verdict.await.map(|it| reply_text(&it)) {
+                Ok(denial) if denial != "OK" => Err(PageError::Denied(visible(&denial))),
+                // Servers before 0.9.0 answer only administrators. They still check the request itself.
+                Ok(_) | Err(PageError::Denied(_) | PageError::Invalid(_)) => Ok(()),
+                Err(error) => Err(error),
+            }
+        })
+    }
+
+    pub(crate) fn may(&self, request: &[&str]) -> BoxFuture<'static, Result<bool>> {
+        let checked = self.check_permission(request);
+        Box::pin(async { Ok(if_permitted(checked.await)?.is_some()) })
+    }
+
+    pub(crate) fn may_append_to(&self, stream: &str) -> BoxFuture<'static, Result<bool>> {
+        self.may(&["EAPPEND", stream, "Event"])
+    }
+
+    /// Sends the request for an optional part of a page, unless the user may not.
+    pub(crate) async fn call_if_permitted(&self, request: &[&str]) -> Result<Option<Value>> {
+        if self.may(request).await? { if_permitted(self.call(request).await) } else { Ok(None) }
     }
 
     pub(crate) async fn info(&self, sections: &[&str]) -> Result<Properties> {
@@ -92,6 +131,11 @@ impl Properties {
 /// Returns the field `name` of a map reply, or `Value::Null` if the field is missing.
 pub(crate) fn field<'a>(map: &'a Value, name: &'static str) -> &'a Value {
     Fields::of(map).and_then(|fields| fields.get(name)).unwrap_or(&Value::Null)
+}
+
+/// Returns true if `status`, a reply to `ECLUSTER STATUS`, comes from a single-node server.
+pub(crate) fn is_standalone(status: &Value) -> bool {
+    reply_text(field(status, "cluster_id")) == NO_CLUSTER
 }
 
 pub(crate) fn number_field(map: &Value, name: &'static str) -> Option<u64> {

@@ -52,3 +52,24 @@ export async function download(page) {
   const [file] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Download" }).first().click()]);
   return file.path();
 }
+
+/**
+ * Returns the characters of one line of text as they appear from left to right.
+ * @param {import("playwright-core").Locator} locator
+ * @returns {Promise<string>}
+ */
+export function visualText(locator) {
+  return locator.evaluate((element) => {
+    const [walker, letters] = [document.createTreeWalker(element, NodeFilter.SHOW_TEXT), []];
+    while (walker.nextNode()) {
+      for (const [index, letter] of walker.currentNode.data.split("").entries()) {
+        const range = new Range();
+        range.setStart(walker.currentNode, index);
+        range.setEnd(walker.currentNode, index + 1);
+        const { left, width } = range.getBoundingClientRect();
+        if (width > 0) letters.push({ letter, left });
+      }
+    }
+    return letters.sort((a, b) => a.left - b.left).map((it) => it.letter).join("");
+  });
+}

@@ -143,11 +143,12 @@ test("a list enables no feature flag in a cluster", async (t) => {
 test("a wildcard in a filter gets a hint", async (t) => {
   const server = await startServer(t);
   await server.send("EAPPEND order-1 Placed");
-  await server.send("EGROUP CREATE wild FROM 0 NAME PREFIX PREFIX order-*");
+  await server.send("EAPPEND order-*-eu Placed");
+  await server.send("EGROUP CREATE wild FROM 0 NAME PREFIX PREFIX order-*-eu");
   await server.send("EGROUP CREATE plain FROM 0 PREFIX order-");
   const text = async (path) => (await (await fetch(server.url + path)).text()).replace(/<[^>]+>/g, "");
-  for (const path of ["events?prefix=order-*", "streams?prefix=order-*", "group?group=wild"]) {
-    assert.match(await text(path), /The prefix “order-\*” is matched literally, because \* is not a wildcard. Use “order-”/, path);
+  for (const path of ["events?prefix=order-*-eu", "streams?prefix=order-*-eu", "group?group=wild"]) {
+    assert.match(await text(path), /The prefix “order-\*-eu” is matched literally, because \* is not a wildcard. Use “order-”/, path);
   }
   assert.match(await text("events?tag=a%3F"), /The tag “a\?” is matched literally/);
   for (const path of ["events?prefix=other-", "streams?prefix=order-", "group?group=plain"]) {
@@ -176,7 +177,7 @@ test("a broken URL gets an explanation", async (t) => {
     "events?after=1.2": "“after” in this URL is invalid",
     "event?stream=s&version=1": "no such event",
     "event?stream=s&version=-1": "“version” in this URL is invalid",
-    "jump?in=stream%3Ds&to=1": "no event at or after",
+    "jump?in=stream%3Ds&to=1": "has no version 1",
     "group?group=g": "The server replied",
     "events.jsonl?rows=0-999": "“rows” in this URL is invalid",
     [`events.jsonl?stream=s&rows=${"0-0.".repeat(51)}`]: "“rows” in this URL is invalid",

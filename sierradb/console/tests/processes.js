@@ -71,10 +71,10 @@ export function startConsole(t, server, ...flags) {
 }
 
 /** Starts a console behind an nginx that terminates TLS and has its default settings, apart from `directives`. */
-export async function startBehindNginx(t, server, { host = "127.0.0.1", directives = "" } = {}) {
+export async function startBehindNginx(t, server, { host = "127.0.0.1", directives = "", isPublic = true } = {}) {
   const [port, upstream, dir, { cert, key }] = [await freePort(), await freePort(), folder(), certificate()];
   const url = `https://${host}:${port}/`;
-  const started = await startConsole(t, server, "--listen", `127.0.0.1:${upstream}`, "--url", url, "--behind-proxy");
+  const started = await startConsole(t, server, "--listen", `127.0.0.1:${upstream}`, ...(isPublic ? ["--url", url, "--behind-proxy"] : []));
   const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((name) => `${name}_temp_path ${dir}/${name};`);
   const site = `listen 127.0.0.1:${port} ssl; ssl_certificate ${cert}; ssl_certificate_key ${key}; location / { ${directives} proxy_pass http://127.0.0.1:${upstream}; }`;
   const settings = `daemon off; master_process off; pid ${dir}/pid; events {} http { access_log off; ${paths.join(" ")} server { ${site} } }`;
@@ -88,7 +88,7 @@ export async function startBehindNginx(t, server, { host = "127.0.0.1", directiv
     const probe = connect(port, "127.0.0.1");
     const isUp = await once(probe, "connect").then(() => true, () => false);
     probe.destroy();
-    if (isUp) return { ...started, port };
+    if (isUp) return { ...started, url, port };
     await sleep(20);
   }
   throw new Error("nginx did not start");
@@ -109,13 +109,13 @@ export async function startTunnel(t, host, port, onData = () => {}) {
 }
 
 /** @param {string[]} zones The zone of each node, or none. */
-export async function startCluster(t, zones = []) {
+export async function startCluster(t, zones = [], settings = {}) {
   const nodes = [];
   while (nodes.length < 3) {
     const role = nodes.length ? ["--join", nodes[0].address] : ["--allow-join"];
     const flags = [...role, "--mdns=false", "--cluster-address", `/ip4/127.0.0.1/tcp/${await freePort()}`];
     if (zones.length) flags.push("--node-zone", zones[nodes.length]);
-    nodes.push(await startServer(t, { flags }));
+    nodes.push(await startServer(t, { flags, settings }));
   }
   nodes[0].tool("cluster", "wait");
   return nodes;

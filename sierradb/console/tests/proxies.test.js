@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { column, download, follow, launch, logIn, open, see } from "./browser.js";
+import { column, download, follow, launch, logIn, open, see, submit } from "./browser.js";
 import { appendMany, freePort, startBehindNginx, startConsole, startServer, startTunnel } from "./processes.js";
 
 const browser = await launch();
@@ -92,4 +92,29 @@ test("two consoles on the same port keep their logins through two tunnels", asyn
     await page.goto(url);
     assert.equal(await page.getByRole("button", { name: "Log out" }).count(), 1, url);
   }
+});
+
+test("a console without a public URL refuses browsers that come through a proxy", async (t) => {
+  const server = await startServer(t);
+  await server.send("EAPPEND s Private");
+  for (const directives of ["proxy_http_version 1.0;", "proxy_http_version 1.1; proxy_set_header X-Forwarded-For $remote_addr;"]) {
+    const { url } = await startBehindNginx(t, server, { host: "ops.test", directives, isPublic: false });
+    for (const path of ["events", "clients", "stream.jsonl?stream=s"]) {
+      assert.match(await (await open(t, browser, url + path)).innerText("body"), /^This console serves only its own machine/);
+    }
+  }
+});
+
+test("behind nginx, a paused list survives a login, and a form is stored", async (t) => {
+  const server = await startServer(t, { settings });
+  await server.send("EAPPEND s Before");
+  const page = await openAndLogIn(t, (await startBehindNginx(t, server)).url + "events");
+  await page.getByRole("button", { name: "Pause" }).click();
+  const paused = page.url();
+  await follow(page, "Append an event");
+  await page.getByLabel("Stream id").fill("t");
+  await page.getByLabel("Event name").fill("Later");
+  await submit(page, "Append");
+  assert.equal(await server.send("ESVER t"), 0);
+  assert.deepEqual(await column(await openAndLogIn(t, paused), "event"), ["Before"]);
 });

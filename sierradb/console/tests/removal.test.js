@@ -45,7 +45,7 @@ test("paging passes trimmed events in both directions", async (t) => {
   await server.send("ETRIM kept BEFORE 40");
   const expected = Array.from({ length: 60 }, (_, it) => `E${160 + 4 * it}`);
   const page = await open(t, browser, server.url + "streams");
-  await see(page, "300 trimmed");
+  assert.deepEqual(await page.locator("td.number:nth-child(-n+3)").allTextContents(), ["0", "300", "60", "40"]);
   for (const [path, note] of [["events?", "trimmed events"], ["stream?stream=kept&", "Versions 0 to 39 are trimmed."]]) {
     for (const [order, next, all] of [["oldest", "Newer", expected], ["newest", "Older", expected.toReversed()]]) {
       await page.goto(`${server.url}${path}order=${order}`);
@@ -88,7 +88,7 @@ test("retention rules name the groups that hold them back, and need a permission
   await follow(page, "Log in");
   await logIn(page, "support", "password");
   await page.goto(server.url + "retention");
-  await see(page, "+eretain|list");
+  await see(page, "eretain|list");
   await server.send("ACL SETUSER support +eretain|list");
   await page.reload();
   await see(page, "30 d");

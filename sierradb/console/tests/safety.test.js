@@ -89,7 +89,7 @@ test("a user with ~order-* sees nothing else", async (t) => {
     assert.match(await visit(path), /order-1|no groups/, path);
   }
   const salary = "?stream=salary-2&version=0&rows=0-0";
-  for (const path of ["", "cluster", "clients", "events?prefix=s", "streams?prefix=s", ...["stream", "event", "bytes", "events.jsonl"].map((it) => it + salary)]) {
+  for (const path of ["cluster", "clients", "events?prefix=s", "streams?prefix=s", ...["stream", "event", "bytes", "events.jsonl", "stream.jsonl"].map((it) => it + salary)]) {
     assert.match(await visit(path), /This needs more permissions/, path);
     assert.doesNotMatch(await visit(path), /Hidden/, path);
   }
@@ -97,7 +97,7 @@ test("a user with ~order-* sees nothing else", async (t) => {
   await see(page, "Nothing that your user may read");
   await search(page, "ord");
   await see(page, "order-2");
-  assert.deepEqual(readdirSync(server.cwd), []);
+  assert.deepEqual(readdirSync(server.cwd), [".local"], "only the server's state folder");
   assert.ok(!server.output().includes(password));
 
   await follow(page, "Events");
@@ -193,7 +193,8 @@ test("it is public only with HTTPS and a server that requires a login", async (t
   await logIn(page, "", "secret");
   await see(page, "certificate expires in 4.9 d");
   await server.send("ACL SETUSER default nopass");
-  await submit(page, "Log out");
+  await page.reload();
+  assert.equal(await page.textContent("h1"), "Log in", "a login ends with the server's password");
   await logIn(page, "", "anything");
   await see(page, "accepts clients without a login");
 });
@@ -291,5 +292,5 @@ test("logins, live views and forms are bounded", async (t) => {
   await Promise.all(views.map((it) => it.cancel()));
   while (!(await watch()).startsWith("event: page")) assert.ok(views.length < 5000, "closed views still count");
   await views.at(-1).cancel();
-  assert.equal((await post(server.url + "append", { payload: "x".repeat(1 << 20) })).status, 413);
+  assert.equal((await post(server.url + "append", { payload: "x".repeat(7 << 20) })).status, 413);
 });

@@ -154,7 +154,7 @@ test("append with an expected version, and copy the event as a command", async (
   await page.getByLabel("Payload").fill(payload);
   await server.send("EAPPEND cart Faster");
   await submit(page, "Append");
-  await see(page, "WRONGVER");
+  await see(page, "current stream version is 0 but expected empty");
   await page.getByLabel("Expected version").fill("0");
   const [sent] = await Promise.all([page.waitForRequest(/append/), submit(page, "Append")]);
   const again = await page.request.post(sent.url(), { data: sent.postData(), headers: { origin: new URL(server.url).origin } });
@@ -162,7 +162,7 @@ test("append with an expected version, and copy the event as a command", async (
 
   await page.getByRole("button", { name: "Copy" }).last().click();
   await see(page, "Copied");
-  execSync(await page.evaluate(() => navigator.clipboard.readText()));
+  execSync(await page.evaluate(() => navigator.clipboard.readText()), { shell: "bash" });
   assert.deepEqual((await server.send("ESCAN cart")).events.map((it) => it.payload), ["", payload, payload]);
 });
 
@@ -218,7 +218,7 @@ test("see why a partition of a group waits, as plain text", async (t) => {
   const page = await open(t, browser, server.url + "group?group=mailer");
   const waiting = page.getByLabel("Waiting partitions");
   const [number, wait, ...rest] = await waiting.locator("td").allTextContents();
-  assert.deepEqual([number, ...rest], [String(partition), reason, "1 of version 0 of order-7"]);
+  assert.deepEqual([number, ...rest], [String(partition), reason, "Version 0 of order-7 failed 1 time"]);
   assert.match(wait, /^(2\d|30)(\.\d)? min$/);
 
   await server.send("EGROUP RESUME mailer");
@@ -240,8 +240,8 @@ test("the overview names an event that keeps failing, and a paused group", async
   await server.send("EGROUP UPDATE mailer PAUSED yes");
   const page = await open(t, browser, server.url);
   await see(page, "The group mailer is paused.");
-  await see(page, "The group mailer waits for version 0 of order-7, which has failed 5 times.");
-  await follow(page, "version 0 of order-7");
+  await see(page, "The group mailer is waiting. Version 0 of order-7 failed 5 times.");
+  await follow(page, "Version 0 of order-7");
   assert.match(page.url(), /event\?.*version=0/);
 });
 

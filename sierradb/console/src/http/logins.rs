@@ -1,7 +1,6 @@
 //! The logins of visitors. They are kept only in memory, and a cookie holds only a random token.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hyper::{HeaderMap, Uri};
@@ -10,14 +9,14 @@ use uuid::Uuid;
 
 use crate::console::ConsoleOptions;
 use crate::limits::{LOGIN_IDLE_TIMEOUT, MAX_LOGINS};
+use crate::permitted_pages::PermittedPages;
 
 /// A user name and its password. It has no `Debug`, so that no log can show it.
 pub(crate) struct Login {
     token: Uuid,
     pub(crate) user: String,
     pub(crate) password: String,
-    /// Whether the server has denied `INFO` or `ECLUSTER STATUS` to this login.
-    pub(crate) lacks_info: Arc<AtomicBool>,
+    pub(crate) pages: PermittedPages,
 }
 
 impl Login {
@@ -26,7 +25,7 @@ impl Login {
             token: Uuid::new_v4(),
             user: user.to_owned(),
             password: password.to_owned(),
-            lacks_info: Arc::default(),
+            pages: PermittedPages::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The HTTP side: `origin_guard` checks each request, `request` routes it, and `page`, `live` and `download` build the response.
 
 pub(crate) mod connections;
-mod download;
+pub(crate) mod download;
 mod live;
 pub(crate) mod logins;
 pub(crate) mod origin_guard;

@@ -2,12 +2,20 @@
 //!
 //! The check of `Host` stops a site that points its own DNS name at this machine. The checks of `Origin` and
 //! `Sec-Fetch-Site` stop a site that sends requests to the console's real address. Other sites may only link to a page.
+//!
+//! A console without a public URL needs no login, and the server trusts it as a client of the console's machine. So it
+//! refuses requests that a proxy has passed on, which come from loopback although the browser can be anywhere.
 
+use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
-use hyper::{HeaderMap, Method, Uri};
+use hyper::{Method, Uri, Version};
 use std::net::IpAddr;
 
 use crate::error::StartError;
+
+/// Headers that proxies add, and that browsers do not send.
+const PROXY_HEADERS: [&str; 6] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
 pub(crate) struct OriginGuard {
     /// The host and port of the public URL, as browsers write them.
@@ -26,12 +34,18 @@ impl OriginGuard {
     }
 
     /// Returns the reason if the request must be refused.
-    pub(super) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), &'static str> {
+    pub(super) fn check(&self, request: &Parts) -> Result<(), &'static str> {
+        let Parts { method, headers, .. } = request;
         let header = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = header("host").unwrap_or_default();
         if !is_loopback(host) && !self.is_public_host(host) {
             return Err(
                 "The console does not serve this host name. Use 127.0.0.1, or start it with --url. A proxy must send the host name of that URL (in nginx: proxy_set_header Host $host).",
+            );
+        }
+        if self.public.is_none() && is_proxied(request) {
+            return Err(
+                "This console serves only its own machine, but the request came through a proxy. Start it with `sierradb console --url URL --behind-proxy`.",
             );
         }
         let own = match &self.public {
@@ -57,6 +71,12 @@ impl OriginGuard {
             [self.public.as_deref(), Some(host)].map(|it| it?.parse::<Authority>().ok());
         public.zip(host).is_some_and(|(public, it)| public.host().eq_ignore_ascii_case(it.host()))
     }
+}
+
+/// By default nginx adds no header, but it speaks HTTP/1.0, which no browser does.
+fn is_proxied(request: &Parts) -> bool {
+    request.version == Version::HTTP_10
+        || PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
 }
 
 fn normalise_authority(authority: &str) -> String {

@@ -24,12 +24,13 @@ pub(super) async fn respond(route: &'static Route, mut visit: PageRequest) -> Re
         let content = render(route, &mut visit).await;
         return complete_response(route, &visit, content);
     }
-    let (start, progress) = (layout::document_start(route, &visit), visit.progress.clone());
+    let frame = PageRequest::new(Arc::clone(&visit.console), &visit.link, visit.login.clone());
+    let progress = visit.progress.clone();
     let mut work = async move { (render(route, &mut visit).await, visit) }.boxed();
     if let Ok((content, visit)) = timeout(PROGRESS_DELAY, &mut work).await {
         return complete_response(route, &visit, content);
     }
-    let start = start + &layout::progress(progress.get()).0;
+    let start = layout::document_start(route, &frame) + &layout::progress(progress.get()).0;
     let rest = stream::unfold(Some((work, progress)), move |state| async move {
         let (mut work, progress) = state?;
         Some(match timeout(PROGRESS_INTERVAL, &mut work).await {
@@ -80,22 +81,26 @@ pub(super) fn page_response(
 
 /// Renders the `#page` element, which live updates replace.
 pub(super) fn page_element(route: &Route, visit: &PageRequest, content: Result<Content>) -> Markup {
+    let is_paused = visit.is_paused && content.is_ok();
     let (content, live) = match content {
         Ok(Content::Fixed(content)) => (content, None),
         Ok(Content::Live(content, link)) => (content, Some(link)),
         Ok(Content::Redirect(link)) => (html! { a #redirect href=(link) { "Continue" } }, None),
-        Err(PageError::Login) => {
-            (layout::login_form(visit.console.options.user.as_deref(), &visit.link, None), None)
-        }
+        Err(PageError::Login) => (
+            layout::login_form(visit.console.options.user.as_deref(), &visit.address(), None),
+            None,
+        ),
         Err(error) => {
             let retries = error.is_temporary() && visit.form.is_none() && route.is_page();
             let content = html! {
                 h1 { (route.title(&visit.link)) }
                 (layout::error_notice(&error))
                 @if retries { p.muted { "This page appears as soon as " (visit.console.options.server) " can serve it." } }
+                @else { (layout::ways_on(route, visit, &error)) }
             };
             (content, retries.then(|| visit.link.clone()))
         }
     };
-    html! { div #page data-live=[live] { (content) } }
+    let address = live.as_ref().map(|_| &visit.link);
+    html! { div #page data-live=[live] data-address=[address] data-paused[is_paused] { (content) } }
 }

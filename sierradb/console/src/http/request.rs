@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 
@@ -12,11 +12,11 @@ use super::response::{Response, buffered, plain_text, redirect, with_header};
 use super::{download, live, page};
 use crate::console::Console;
 use crate::error::{PageError, Result};
-use crate::limits::{FORM_MAX_BYTES, LOGIN_MAX_BYTES, REQUEST_TIMEOUT};
+use crate::limits::{APPEND_FORM_MAX_BYTES, FORM_MAX_BYTES, LOGIN_MAX_BYTES, REQUEST_TIMEOUT};
 use crate::link::Link;
 use crate::page_request::{Content, PageRequest};
 use crate::pages::routes;
-use crate::server::ServerConnection;
+use crate::server::{DEFAULT_USER, ServerConnection};
 use crate::view::layout::login_form;
 
 const ASSETS: [(&str, &str, &str); 3] = [
@@ -31,7 +31,7 @@ pub(crate) async fn respond(
     request: Request<Incoming>,
 ) -> Response {
     let (head, body) = request.into_parts();
-    if let Err(reason) = console.guard.check(&head.method, &head.headers) {
+    if let Err(reason) = console.guard.check(&head) {
         return plain_text(StatusCode::FORBIDDEN, reason);
     }
     // Route by the last path segment, because a reverse proxy may or may not strip its path prefix.
@@ -40,20 +40,13 @@ pub(crate) async fn respond(
     let link = Link::parse(route.page, head.uri.query().unwrap_or_default().as_bytes());
     let login = console.logins.find(&head.headers);
     connection.record_request(login.is_some());
-    let mut visit = PageRequest::new(console, link, login);
+    let mut visit = PageRequest::new(console, &link, login);
     match head.method {
         Method::GET | Method::HEAD => {}
-        Method::POST if route.has_form || name == "logout" => {
-            let read =
-                tokio::time::timeout(REQUEST_TIMEOUT, Limited::new(body, FORM_MAX_BYTES).collect());
-            let Ok(Ok(form)) = read.await else {
-                return plain_text(
-                    StatusCode::PAYLOAD_TOO_LARGE,
-                    "The form is incomplete or larger than 1 MiB, so nothing was changed. Use a client for large events.",
-                );
-            };
-            visit.form = Some(Link::parse("", &form.to_bytes()));
-        }
+        Method::POST if route.has_form || name == "logout" => match read_form(&visit, body).await {
+            Ok(form) => visit.form = Some(form),
+            Err(error) => return page::complete_response(route, &visit, Err(error)),
+        },
         _ => {
             let text = "This page does not accept that method.";
             return plain_text(StatusCode::METHOD_NOT_ALLOWED, text);
@@ -70,6 +63,7 @@ pub(crate) async fn respond(
             return redirect(&Link::to(""));
         }
         ("events.jsonl", None) => download::send_rows(&mut visit).await,
+        ("stream.jsonl", None) => download::send_stream(&mut visit).await,
         ("bytes", None) => download::send_event_bytes(&mut visit).await,
         (_, None) if wants_updates => return live::respond(route, visit),
         _ => return page::respond(route, visit).await,
@@ -77,12 +71,37 @@ pub(crate) async fn respond(
     download.unwrap_or_else(|error| page::complete_response(route, &visit, Err(error)))
 }
 
+/// Reads the fields of a POST. A form that is too large is read to its end, or the browser would not show the reply.
+async fn read_form(visit: &PageRequest, mut body: Incoming) -> Result<Link> {
+    let (max_bytes, too_large) = match visit.link.page {
+        "append" if visit.needs_login() => (FORM_MAX_BYTES, PageError::Login),
+        "append" => (APPEND_FORM_MAX_BYTES, PageError::TooLarge),
+        _ => (FORM_MAX_BYTES, PageError::Invalid("The form is too large.".to_owned())),
+    };
+    let read = async {
+        let mut kept = Some(Vec::new());
+        while let Some(frame) = body.frame().await {
+            let data = frame.ok()?.into_data().unwrap_or_default();
+            kept = kept.filter(|it| it.len() + data.len() <= max_bytes);
+            kept.iter_mut().for_each(|it| it.extend_from_slice(&data));
+        }
+        Some(kept)
+    };
+    match tokio::time::timeout(REQUEST_TIMEOUT, read).await.ok().flatten() {
+        Some(Some(form)) => Ok(Link::parse("", &form)),
+        Some(None) => Err(too_large),
+        None => Err(PageError::Invalid(
+            "The form did not arrive in time, so nothing was changed. Send it again.".to_owned(),
+        )),
+    }
+}
+
 async fn log_in(visit: &PageRequest, form: &Link, headers: &HeaderMap) -> Response {
     // Rebuild the `next` link from a known route, so that it cannot redirect to another site.
     let next = form.get("next").unwrap_or_default().trim_start_matches("./");
     let (page, query) = next.split_once('?').unwrap_or((next, ""));
     let next = Link::parse(routes::find(page).page, query.as_bytes());
-    let user = form.get("user").unwrap_or("default");
+    let user = form.get("user").unwrap_or(DEFAULT_USER);
     let login = Login::new(user, form.get("password").unwrap_or_default());
     let Err(error) = verify_login(&visit.console, &login).await else {
         visit.login.iter().for_each(|earlier| visit.console.logins.end_session(earlier));
@@ -110,5 +129,5 @@ async fn verify_login(console: &Console, login: &Login) -> Result<()> {
     // any password for the user `default`.
     let checked = console.check_server().await;
     checked.map_err(|error| PageError::Invalid(format!("The console refuses logins: {error}")))?;
-    ServerConnection::connect(&console.options, Some(login)).await.map(drop)
+    login.pages.refresh(&ServerConnection::connect(&console.options, Some(login)).await?).await
 }

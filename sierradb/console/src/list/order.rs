@@ -4,7 +4,6 @@
 //! that time. For other events the console asks `EALL … ORDERED` where it can, and otherwise relies on the timestamp.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
 use sierradb_client::{Cursor, FoundPage, TaggedEvent};
@@ -12,12 +11,9 @@ use sierradb_protocol::id::uuid_to_partition_hash;
 
 use super::scan::{ListPosition, Ranks, Row};
 use super::source::ListSource;
-use crate::error::{PageError, Result, if_permitted};
+use crate::error::{PageError, Result};
 use crate::limits::{CLOCK_TOLERANCE, READ_BYTES};
-use crate::server::{ServerConnection, field, reply_text};
-
-/// The cluster id of a single-node server.
-const NO_CLUSTER: &str = "0000000000000000";
+use crate::server::{Properties, ServerConnection, is_standalone, reply_text};
 
 /// The append time of an event, estimated from its id or timestamp.
 #[derive(Debug, Clone, Copy, Default)]
@@ -82,23 +78,16 @@ async fn read_ordered(source: &ListSource, mut cursor: Cursor, count: usize) -> 
 
 /// Returns true if `EALL … ORDERED` can be sent without side effects. Its first use in a cluster enables a feature that
 /// prevents downgrades, which merely viewing a page must not do.
-///
-/// The check needs `INFO` and `ECLUSTER STATUS`, and each denial is recorded in `ACL LOG`. So this returns false
-/// without checking if the user may read only some streams, or if this login was denied before.
 async fn may_read_ordered(server: &ServerConnection) -> Result<bool> {
-    if server.prefixes.is_some() || server.lacks_info.load(Ordering::Relaxed) {
+    if server.prefixes.is_some() {
         return Ok(false);
     }
-    let is_harmless = if_permitted(is_ordered_read_harmless(server).await)?;
-    server.lacks_info.fetch_or(is_harmless.is_none(), Ordering::Relaxed);
-    Ok(is_harmless == Some(true))
-}
-
-async fn is_ordered_read_harmless(server: &ServerConnection) -> Result<bool> {
-    if server.info(&["server"]).await?.text("features").split(' ').any(|it| it == "order") {
+    let Some(info) = server.call_if_permitted(&["INFO", "server"]).await? else { return Ok(false) };
+    let info = Properties::parse(&reply_text(&info), '\n', ':');
+    if info.text("features").split(' ').any(|it| it == "order") {
         return Ok(true);
     }
     // Use `ECLUSTER STATUS`, because `INFO` does not distinguish a standalone server from a cluster of one node.
-    let status = server.call(&["ECLUSTER", "STATUS"]).await?;
-    Ok(reply_text(field(&status, "cluster_id")) == NO_CLUSTER)
+    let status = server.call_if_permitted(&["ECLUSTER", "STATUS"]).await?;
+    Ok(status.is_some_and(|it| is_standalone(&it)))
 }

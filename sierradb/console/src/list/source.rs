@@ -11,7 +11,7 @@ use super::order::{self, AppendTime};
 use super::scan::{Chunk, ListPosition, Ranks, Row, RowSource};
 use crate::error::{PageError, Result};
 use crate::limits::{MAX_PARTITIONS, READ_BYTES};
-use crate::link::{Link, invalid_param};
+use crate::link::Link;
 use crate::page_request::PageRequest;
 use crate::server::{ServerConnection, field, lossy_string, reply_text};
 
@@ -26,6 +26,7 @@ const FIELDS: [&str; 8] = [
     "tags",
 ];
 
+#[derive(Clone)]
 pub(crate) struct ListSource {
     server: ServerConnection,
     kind: Kind,
@@ -33,6 +34,7 @@ pub(crate) struct ListSource {
     arguments: Vec<String>,
 }
 
+#[derive(Clone)]
 enum Kind {
     /// The events of one stream. Positions are stream versions.
     Stream(String),
@@ -144,7 +146,7 @@ impl ListSource {
                 (event, found.trimmed)
             };
             event.ok_or_else(|| match trimmed {
-                0 => PageError::NotFound("There is no such event.".to_owned()),
+                0 => no_event_error(),
                 _ => PageError::Trimmed,
             })
         })
@@ -187,7 +189,7 @@ impl RowSource for ListSource {
                 Chunk { rows, next: found.next.first().map_or(0, |(_, next)| *next) }
             };
             // If the read did not advance, the requested position is at or past the end of the stream or partition.
-            if chunk.next > from.position { Ok(chunk) } else { Err(invalid_param("position")) }
+            if chunk.next > from.position { Ok(chunk) } else { Err(no_event_error()) }
         })
     }
 
@@ -199,6 +201,10 @@ impl RowSource for ListSource {
 /// Returns the `PARTITION_KEY` arguments for the `key` parameter of `link`, or nothing if it has no such parameter.
 pub(crate) fn key_arguments(link: &Link) -> Vec<&str> {
     link.get("key").map(|key| vec!["PARTITION_KEY", key]).unwrap_or_default()
+}
+
+fn no_event_error() -> PageError {
+    PageError::NotFound("There is no such event.".to_owned())
 }
 
 fn no_prefixes_error() -> PageError {

@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::link::Link;
 use crate::page_request::{Content, PageRequest};
 use crate::view::components::{button, tab, table, tags};
-use crate::view::format::{count, plural, size, stream_id, time, user_text};
+use crate::view::format::{count, payload_preview, plural, size, stream_id, time, user_text};
 
 /// The maximum number of tags shown in a row. The event page shows all of them.
 const SHOWN_TAGS: usize = 3;
@@ -41,13 +41,17 @@ pub(crate) async fn show(
                 (button("Oldest", has_older.then(|| link.with("after", "start"))))
                 (button("Older", has_older.then(|| link.with("before", format_cursor(&window.older, bookmarks)))))
                 (button("Newer", window.has_newer.then(|| link.with("after", format_cursor(&window.newer, bookmarks)))))
-                (button("Newest", (!window.is_live).then_some(newest)))
+                (button("Newest", (!window.is_live || window.has_newer).then_some(newest)))
             }
             nav.joined aria-label="Order" {
                 (tab("Newest first", &link.with("order", "newest"), !is_ascending))
                 (tab("Oldest first", &link.with("order", "oldest"), is_ascending))
             }
-            (button("Download", (!ordered.is_empty()).then(|| link.with_page("events.jsonl").with("rows", window.format_positions()))))
+            @if source.is_stream() {
+                (button("Download the whole stream", Some(link.only(&["stream", "key"]).with_page("stream.jsonl"))))
+            } @else {
+                (button("Download this page", (!ordered.is_empty()).then(|| link.with_page("events.jsonl").with("rows", window.format_positions()))))
+            }
             @if trimmed > 0 {
                 span.muted #trimmed { "This page leaves out " (plural(trimmed, "trimmed event")) "." }
             }
@@ -88,14 +92,14 @@ pub(crate) fn render_rows(label: &str, rows: &[&Row], source: &ListSource) -> Ma
                 @let stream = Link::to_stream("stream", &row.stream, row.key);
                 tr id={ "row-" (row.place.track) "-" (row.place.position) } {
                     td.time { (time(row.time_ms)) }
-                    @if has_streams { td.stream { a href=(stream) title=(row.stream) { (stream_id(&row.stream)) } } }
+                    @if has_streams { td.stream.name { a href=(stream) title=(row.stream) { (stream_id(&row.stream)) } } }
                     td.number.version { (count(row.version)) }
-                    td.event { a href=(stream.with_page("event").with("version", row.version)) title=(row.name) { (user_text(&row.name)) } }
+                    td.event.name { a href=(stream.with_page("event").with("version", row.version)) title=(row.name) { (user_text(&row.name)) } }
                     td.preview {
                         (tags(row.tags.get(..SHOWN_TAGS).unwrap_or(&row.tags)))
                         @if row.tags.len() > SHOWN_TAGS { "+" (row.tags.len() - SHOWN_TAGS) " " }
                         @if row.is_erased { span.badge { "erased" } }
-                        @else if let Some((text, _)) = &row.preview { (user_text(text)) } @else { "(not loaded)" }
+                        @else if let Some((text, _)) = &row.preview { (payload_preview(text)) } @else { "(not loaded)" }
                     }
                     td.number.size { @if let (Some((_, len)), false) = (&row.preview, row.is_erased) { (size(*len as u64)) } }
                 }

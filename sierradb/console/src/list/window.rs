@@ -1,6 +1,7 @@
 //! The rows of one page of a list, and the cursors on both sides of them.
 //!
-//! The URL of a live view describes its window. So a paused view continues where it was, without a new search.
+//! The URL of a live view describes its window. So a paused view keeps its rows when it is loaded again, and continues
+//! where it was without a new search.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -44,6 +45,7 @@ impl Window {
         };
         visit.link = visit.link.without(&STATE_PARAMS);
         let window = match known {
+            Some(window) if visit.is_paused => Self { has_newer: window.newer != ends, ..window },
             Some(window) => window.add_new_events(source, ends, &visit.progress).await?,
             None => Self::search(source, visit, ends).await?,
         };
@@ -135,11 +137,13 @@ impl Window {
         ends: &[u64],
     ) -> Result<Option<Self>> {
         let link = &visit.link;
-        let (Ok(Some(older)), Ok(Some(newer))) =
-            (parse_cursor(visit, "older", ends), parse_cursor(visit, "newer", ends))
-        else {
-            return Ok(None);
-        };
+        let (older, newer) =
+            match (parse_cursor(visit, "older", ends), parse_cursor(visit, "newer", ends)) {
+                (Ok(Some(older)), Ok(Some(newer))) => (older, newer),
+                // A running view starts again instead, but a paused one must not show other rows.
+                (Err(error), _) | (_, Err(error)) if visit.is_paused => return Err(error),
+                _ => return Ok(None),
+            };
         let places = parse_positions(link.get("rows").unwrap_or_default(), ends)?;
         let mut rows = rows_at(source, &places).await?;
         add_previews(source, &mut rows).await?;
@@ -193,7 +197,7 @@ pub(crate) fn parse_positions(text: &str, ends: &[u64]) -> Result<Vec<ListPositi
 
 /// Rereads the events at `places`, omitting removed events. For a removed event the server returns a later event
 /// instead, which is discarded.
-async fn rows_at(source: &ListSource, places: &[ListPosition]) -> Result<Vec<Row>> {
+pub(crate) async fn rows_at(source: &ListSource, places: &[ListPosition]) -> Result<Vec<Row>> {
     let reads: Vec<_> = places.iter().map(|place| source.read(*place, 1)).collect();
     let chunks: Vec<_> = stream::iter(reads).buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
     let rows = chunks.into_iter().zip(places);

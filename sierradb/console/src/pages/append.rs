@@ -2,50 +2,117 @@
 
 use maud::{Markup, html};
 use sierradb_client::Appended;
+use sierradb_protocol::ExpectedVersion;
+use sierradb_protocol::limits::{EVENT_NAME_MAX_BYTES, STREAM_ID_MAX_BYTES};
 use uuid::Uuid;
 
-use crate::error::{PageError, Result, if_permitted};
+use crate::error::{PageError, Result};
+use crate::limits::EVENT_MAX_BYTES;
 use crate::link::Link;
-use crate::list::source::{ListSource, key_arguments};
+use crate::list::source::key_arguments;
 use crate::page_request::{Content, PageRequest};
 use crate::view::components::input;
-use crate::view::format::user_text;
+use crate::view::format::{is_hidden, quoted, user_text};
 use crate::view::layout::error_notice;
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
-    if let Some(values) = visit.form.clone() {
-        return Ok(match append(visit, &values).await {
-            Ok(event) => Content::Redirect(event),
-            Err(error) => Content::Fixed(render_form(&visit.link, &values, Some(&error))),
-        });
+    if let Some(mut values) = visit.form.clone() {
+        let error = match append(visit, &values).await {
+            Ok(event) => return Ok(Content::Redirect(event)),
+            Err(error) => error,
+        };
+        if matches!(error, PageError::UsedEventId) || values.get("id").is_none() {
+            values = values.with("id", Uuid::new_v4());
+        }
+        return Ok(Content::Fixed(render_form(&visit.link, &values, Some(&error))));
     }
     let (server, mut last) = (visit.server().await?, None);
-    if visit.link.get("stream").is_some() {
-        let ends = if_permitted(ListSource::for_stream(server, &visit.link)?.end_cursor().await)?;
-        last = ends.and_then(|ends| ends.first()?.checked_sub(1));
+    if let Some(stream) = visit.link.get("stream") {
+        server.check_permission(&["EAPPEND", stream, "Event"]).await?;
+        let request = [vec!["ESVER", stream], key_arguments(&visit.link)].concat();
+        last = server.call_if_permitted(&request).await?.and_then(|it| it.number::<u64>().ok());
+    } else {
+        // This request is incomplete, so the server checks only its command.
+        server.check_permission(&["EAPPEND", "stream", "Event", "PAYLOAD"]).await?;
     }
     let expected = last.map_or_else(|| "empty".to_owned(), |version| version.to_string());
-    let values = Link::default()
-        .with("key", visit.link.get("key").unwrap_or_default())
-        .with("expected", expected)
-        .with("id", Uuid::new_v4());
+    let values = visit.link.only(&["key"]).with("expected", expected).with("id", Uuid::new_v4());
     Ok(Content::Fixed(render_form(&visit.link, &values, None)))
 }
 
 async fn append(visit: &mut PageRequest, values: &Link) -> Result<Link> {
     let server = visit.server().await?;
-    let stream = visit.link.require("stream").or_else(|_| values.require("stream"))?;
+    let text = |field| values.get(field).unwrap_or_default();
+    let (stream, name) = (visit.link.get("stream").unwrap_or(text("stream")), text("name"));
+    let [expected, key, id] = ["expected", "key", "id"].map(|it| text(it).trim());
+    check_length("stream id", stream, STREAM_ID_MAX_BYTES)?;
+    check_length("event name", name, EVENT_NAME_MAX_BYTES)?;
+    check_visible("event name", name)?;
+    match ExpectedVersion::from_word(expected.as_bytes()) {
+        // The stream exists, so its id is no mistake.
+        Some(ExpectedVersion::Exact(_) | ExpectedVersion::Exists) => {}
+        Some(_) => check_visible("stream id", stream)?,
+        None => {
+            return Err(invalid(
+                "Enter the expected version: that of the stream's last event, or “empty” for a new stream, or “exists” or “any”.",
+            ));
+        }
+    }
+    if !key.is_empty() && Uuid::try_parse(key).is_err() {
+        return Err(invalid(
+            "The partition key must be a UUID. Leave it empty for the default key.",
+        ));
+    }
+    if Uuid::try_parse(id).is_err() {
+        return Err(invalid(match id {
+            "" => {
+                "The event id was empty. The form has a new one, with which you can send it again."
+            }
+            _ => "The event id must be a UUID. Clear it to get a new one.",
+        }));
+    }
     // Restore LF line breaks, because a browser sends each line break in a form as CRLF.
-    let [payload, metadata] =
-        ["payload", "metadata"].map(|it| values.get(it).unwrap_or_default().replace("\r\n", "\n"));
-    let name = values.require("name")?;
+    let [payload, metadata] = ["payload", "metadata"].map(|it| text(it).replace("\r\n", "\n"));
+    if payload.len() + metadata.len() > EVENT_MAX_BYTES {
+        return Err(PageError::TooLarge);
+    }
     let mut request = vec!["EAPPEND", stream, name, "PAYLOAD", &payload, "METADATA", &metadata];
-    request.extend(["EVENT_ID", values.require("id")?.trim()]);
-    request.extend(["EXPECTED_VERSION", values.require("expected")?.trim()]);
-    request.extend(key_arguments(values));
+    request.extend(["EVENT_ID", id, "EXPECTED_VERSION", expected]);
+    if !key.is_empty() {
+        request.extend(["PARTITION_KEY", key]);
+    }
     let appended = Appended::read(&server.call(&request).await?)?;
     Ok(Link::to_stream("event", stream, appended.partition_key)
         .with("version", appended.stream_version))
+}
+
+fn check_length(label: &str, text: &str, max_bytes: usize) -> Result<()> {
+    match text.len() {
+        0 => Err(invalid(format!("Enter the {label}."))),
+        len if len > max_bytes => {
+            Err(invalid(format!("The {label} has {len} bytes. Shorten it to {max_bytes}.")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a name that looks like another one, as pasted text often does.
+fn check_visible(label: &str, text: &str) -> Result<()> {
+    let problem = if text != text.trim() {
+        "begins or ends with a space"
+    } else if text.contains(is_hidden) {
+        "has an invisible character"
+    } else {
+        return Ok(());
+    };
+    Err(invalid(format!(
+        "The {label} {} {problem}, so it differs from one that looks the same. Remove that character.",
+        quoted(text)
+    )))
+}
+
+fn invalid(text: impl Into<String>) -> PageError {
+    PageError::Invalid(text.into())
 }
 
 fn render_form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
@@ -56,7 +123,7 @@ fn render_form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup 
             @if error.is_temporary() { p { "The event may have been stored. Send the form again unchanged, which cannot store it twice." } }
             @if matches!(error, PageError::Login) { p { a href="./login" target="_blank" { "Log in in another tab" } ", and send the form again." } }
         }
-        @if link.get("stream").is_none() { (input("Stream", "stream", values, "")) }
+        @if link.get("stream").is_none() { (input("Stream id", "stream", values, "")) }
         (input("Event name", "name", values, ""))
         (input("Expected version", "expected", values, "a number, empty, exists or any"))
         // Start each text area with an extra line break, because browsers drop the first one.

@@ -5,28 +5,28 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use sierradb_client::Value;
 
-use crate::error::{Result, if_permitted};
+use crate::error::Result;
 use crate::limits::PAGE_ROWS;
 use crate::page_request::{Content, PageRequest};
 use crate::server::{Properties, reply_text};
 use crate::view::components::{paginate, table};
-use crate::view::format::{count, micros, seconds, size, time, user_text};
+use crate::view::format::{count, micros, seconds, size, time, user_text, user_texts};
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
-    let list = reply_text(&server.call(&["CLIENT", "LIST"]).await?);
-    let lines: Vec<_> = list.lines().collect();
+    let list = server.call_if_permitted(&["CLIENT", "LIST"]).await?.map(|it| reply_text(&it));
+    let lines: Vec<_> = list.iter().flat_map(|it| it.lines()).collect();
     let parse = |line: &&str| Properties::parse(line, ' ', '=');
     let (shown, pages) = paginate(&lines, &visit.link, "page")?;
     let subscriptions = subscriptions(&server.info(&["subscribers"]).await?);
     let (subscriptions, subscription_pages) =
         paginate(&subscriptions, &visit.link, "subscriptions")?;
-    let slow = if_permitted(server.call(&["SLOWLOG", "GET", &PAGE_ROWS.to_string()]).await)?;
+    let slow = server.call_if_permitted(&["SLOWLOG", "GET", &PAGE_ROWS.to_string()]).await?;
     Ok(visit.live_content(html! {
         div.heading { h1 { "Clients" } span.muted { "of " (visit.console.options.server) } }
         h2 { "Connections" }
         (pages)
-        (table("Connections", "", &html! {
+        @if list.is_none() { p.muted { "The list of connections needs the permission +client|list." } } @else { (table("Connections", "", &html! {
             thead { tr {
                 @for title in ["Id", "Address", "Name", "User", "Library", "Last command"] { th { (title) } }
                 @for title in ["Age", "Idle", "Unsent"] { th.number { (title) } }
@@ -37,7 +37,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
                 td.number { (seconds(client.number("idle"))) }
                 td.number { (size(client.number("omem"))) }
             } } }
-        }))
+        })) }
         h2 { "Subscriptions" }
         (subscription_pages)
         @if subscriptions.is_empty() { p.muted { "No client has a subscription." } } @else {
@@ -48,7 +48,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
                     td { code { (id) } }
                     td { @if let Some(client) = lines.iter().find(|line| line.starts_with(&start)).map(parse) {
                         (client.text("addr")) " " (user_text(client.text("name")))
-                    } }
+                    } @else { "id " (it.text("client")) } }
                     td.number { (count(it.number("lag"))) } td.number { (seconds(it.number("lag_ms") / 1_000)) }
                 } } }
             }))
@@ -81,7 +81,7 @@ fn slow_log(entries: &[Value]) -> Markup {
             tbody { @for entry in entries { @if let Ok([_, second, duration, request, address, client, ..]) = entry.items() { tr {
                 td { (time(second.number().unwrap_or(0_u64).saturating_mul(1_000))) }
                 td.number { (micros(duration.number().unwrap_or(0))) }
-                td { code { (user_text(&request.items().unwrap_or_default().iter().map(reply_text).collect::<Vec<_>>().join(" "))) } }
+                td { code { (user_texts(request.items().unwrap_or_default().iter().map(reply_text), " ")) } }
                 td { (reply_text(address)) " " (user_text(&reply_text(client))) }
             } } } }
         },

@@ -7,19 +7,21 @@ use tokio::time::timeout;
 use crate::error::Result;
 use crate::limits::REPLICA_TIMEOUT;
 use crate::page_request::{Content, PageRequest};
-use crate::server::{ServerConnection, field, number_field, reply_text};
+use crate::server::{ServerConnection, field, is_standalone, number_field, reply_text};
 use crate::view::components::{labelled_value, paginate, table};
 use crate::view::format::{count, size, user_text};
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
     let ask = |subject| server.call(&["ECLUSTER", subject]);
-    let (status, nodes, buckets, moves) =
-        (ask("STATUS").await?, ask("NODES").await?, ask("PARTITIONS").await?, ask("MOVES").await?);
+    let (status, nodes, buckets) =
+        (ask("STATUS").await?, ask("NODES").await?, ask("PARTITIONS").await?);
+    let all_moves = server.call_if_permitted(&["ECLUSTER", "MOVES"]).await?;
     let (nodes, buckets) = (nodes.items()?, buckets.items()?);
     let fewest_up = buckets.iter().map(|it| working_voters(it, nodes)).min().unwrap_or(0);
     let (buckets, pages) = paginate(buckets, &visit.link, "page")?;
-    let (moves, move_pages) = paginate(moves.items()?, &visit.link, "moves")?;
+    let moves = all_moves.as_ref().map(Value::items).transpose()?.unwrap_or_default();
+    let (moves, move_pages) = paginate(moves, &visit.link, "moves")?;
     let mut buckets = buckets.to_vec();
     match timeout(REPLICA_TIMEOUT, add_follower_progress(&server, &status, &mut buckets)).await {
         Ok(added) => added?,
@@ -28,6 +30,8 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     }
     let has_zones = nodes.iter().any(|node| field(node, "zone").text().is_ok());
     let has_names = nodes.iter().any(|node| field(node, "name").text().is_ok());
+    // A single-node server has no Raft log, and a node knows the entries of only its own replicas.
+    let (has_log, own) = (!is_standalone(&status), number_field(&status, "node_id"));
     Ok(visit.live_content(html! {
         div.heading { h1 { "Cluster" } span.muted { "as node " (format_field(&status, "node_id")) " sees it" } }
         dl.tiles {
@@ -53,16 +57,20 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         h2 { "Replicas" }
         (pages)
         (table("Replicas", "replicas", &html! {
-            thead { tr { th { "Bucket" } @for node in nodes { th { "Node " (format_field(node, "node_id")) } } th.number { "Term" } th.number { "Committed entries" } } }
+            thead { tr { th { "Bucket" } @for node in nodes { th { "Node " (format_field(node, "node_id")) } } @if has_log { th.number { "Term" } th.number { "Entries applied on node " (format_field(&status, "node_id")) } } } }
             tbody { @for bucket in &buckets { tr {
                 th scope="row" { "Bucket " (format_field(bucket, "bucket")) }
                 @for node in nodes { td { (render_replica(bucket, node)) } }
-                td.number { (format_field(bucket, "term")) } td.number { (format_field(bucket, "commit")) }
+                @if has_log {
+                    td.number { (format_field(bucket, "term")) }
+                    td.number.applied { @if find_replica(bucket, own).is_some() { (format_field(bucket, "commit")) } @else { span.muted { "no replica" } } }
+                }
             } } }
         }))
         h2 { "Moves" @if field(&status, "paused").boolean() == Ok(true) { " " span.badge.warn { "paused" } } }
         (move_pages)
-        @if moves.is_empty() { p.muted { "No replica is moving." } } @else {
+        @if all_moves.is_none() { p.muted { "The list of moves needs the permission +ecluster|moves." } }
+        @else if moves.is_empty() { p.muted { "No replica is moving." } } @else {
             (table("Moves", "", &html! {
                 thead { tr { th { "Bucket" } th { "Step" } th { "Node" } th { "Progress" } th { "Reason" } } }
                 tbody { @for it in moves { tr {
@@ -118,15 +126,19 @@ fn is_stuck(bucket: &Value, node: &Value) -> bool {
     field(node, "stuck").items().unwrap_or_default().contains(field(bucket, "bucket"))
 }
 
-fn render_replica(bucket: &Value, node: &Value) -> Markup {
+/// Returns the replica of `bucket` on the node `node_id`, and its role.
+fn find_replica(bucket: &Value, node_id: Option<u64>) -> Option<(&Value, String)> {
     let find = |list| {
         let replicas = field(bucket, list).items().ok()?;
-        replicas.iter().find(|it| number_field(it, "node_id") == number_field(node, "node_id"))
+        replicas.iter().find(|it| number_field(it, "node_id") == node_id)
     };
-    let (replica, role) = match (find("replicas"), find("learners")) {
-        (Some(voter), _) => (voter, format_field(voter, "state")),
-        (None, Some(learner)) => (learner, "learner".to_owned()),
-        (None, None) => return html! { span.muted { "–" } },
+    let voter = find("replicas").map(|it| (it, format_field(it, "state")));
+    voter.or_else(|| Some((find("learners")?, "learner".to_owned())))
+}
+
+fn render_replica(bucket: &Value, node: &Value) -> Markup {
+    let Some((replica, role)) = find_replica(bucket, number_field(node, "node_id")) else {
+        return html! { span.muted { "–" } };
     };
     // Only the leader of a bucket knows how many entries a replica lacks.
     let lag = number_field(bucket, "commit")

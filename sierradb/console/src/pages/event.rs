@@ -32,15 +32,24 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         event => event?,
     };
     let server = visit.server().await?;
-    let (link, options) = (&visit.link, &visit.console.options);
+    let link = &visit.link;
     let (id, version, event_name) =
         (lossy_string(&event.stream_id), event.stream_version, lossy_string(&event.event_name));
     let stream = Link::to_stream("stream", &id, event.partition_key);
     let ends = ListSource::for_stream(server.clone(), link)?.end_cursor().await?;
     let has_newer = ends.iter().any(|end| *end > version + 1);
     let position = position::fetch_position(&server, &event).await?;
-    let transaction = if_permitted(render_transaction(server, &event).await)?;
+    let has_lists = visit.permitted_pages().contains("events");
+    let transaction = match has_lists {
+        true => if_permitted(render_transaction(server.clone(), &event).await)?,
+        false => None,
+    };
     let key = event.partition_key.to_string();
+    let read_command = cli_command(visit, &server, &["EGET", &event.event_id.to_string()]).await?;
+    let copy_command = match copy_arguments(&event, &key).filter(|_| !event.is_erased) {
+        Some(arguments) => cli_command(visit, &server, &arguments).await?,
+        None => None,
+    };
     let own_tags: Vec<_> = event.tags.iter().map(|it| lossy_string(it)).collect();
     Ok(Content::Fixed(html! {
         div.heading {
@@ -68,18 +77,14 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
                 @if !own_tags.is_empty() { (labelled_value("Tags", tags(&own_tags))) }
                 (labelled_value("Event id", html! { code { (event.event_id) } }))
                 (labelled_value("Transaction id", html! { code { (event.transaction_id) } }))
-                (labelled_value("Partition key", html! { a href=(stream.with("view", "story")) { code { (key) } } }))
+                (labelled_value("Partition key", html! { a href=[has_lists.then(|| stream.with("view", "story"))] { code { (key) } } }))
                 (labelled_value("Sequence", format!("{} of partition {}", count(event.partition_sequence), event.partition_id.get())))
                 @if let Some(position) = position { (labelled_value("Position", html! { code #position { (position) } })) }
             }
         }
         (transaction.unwrap_or_default())
-        h2 { "Read it with redis-cli" }
-        (cli_command(options, &["EGET", &event.event_id.to_string()]))
-        @if let Some(arguments) = copy_arguments(&event, &key).filter(|_| !event.is_erased) {
-            h2 { "Append a copy with redis-cli" }
-            (cli_command(options, &arguments))
-        }
+        @if let Some(command) = read_command { h2 { "Read it with redis-cli" } (command) }
+        @if let Some(command) = copy_command { h2 { "Append a copy with redis-cli" } (command) }
     }))
 }
 
@@ -89,7 +94,7 @@ fn trimmed_page(link: &Link) -> Result<Content> {
     Ok(Content::Fixed(html! {
         div.heading {
             h1 { "Trimmed event" }
-            span.muted { "version " (link.require("version")?) " of " a href=(stream) { (user_text(link.require("stream")?)) } }
+            span.muted { "version " (user_text(link.require("version")?)) " of " a href=(stream) { (user_text(link.require("stream")?)) } }
         }
         p.empty { (PageError::Trimmed) " " a href=(stream) { "Show the rest of the stream" } "." }
     }))
@@ -149,16 +154,14 @@ async fn render_transaction(server: ServerConnection, event: &TaggedEvent) -> Re
 }
 
 /// Builds the `EWRITE` arguments that append a copy of `event`. Returns `None` unless the event is small and consists
-/// of text that is safe to paste into a terminal.
+/// of text that a shell can pass as an argument.
 fn copy_arguments<'a>(event: &'a TaggedEvent, key: &'a str) -> Option<Vec<&'a str>> {
     (event.payload.len() + event.metadata.len() <= COMMAND_MAX_BYTES).then_some(())?;
-    let text = |bytes| {
-        str::from_utf8(bytes)
-            .ok()
-            .filter(|it| !it.contains(|it: char| it.is_control() && it != '\n'))
-    };
+    let text = |bytes| str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'));
     let (stream, name) = (text(&event.stream_id)?, text(&event.event_name)?);
     let mut arguments = vec!["EWRITE", "*", "PARTITION_KEY", key, "EVENT", stream, name];
+    // Without this, the server would refuse the write if the id also exists under its default key.
+    arguments.extend(["EXPECTED_VERSION", "exists"]);
     let parts = [("PAYLOAD", &event.payload), ("METADATA", &event.metadata)];
     for (word, bytes) in
         event.tags.iter().map(|tag| ("TAG", tag)).chain(parts).filter(|(_, it)| !it.is_empty())

@@ -14,7 +14,7 @@ use crate::list::source::ListSource;
 use crate::page_request::{Content, PageRequest};
 use crate::server::{ServerConnection, lossy_string, reply_text};
 use crate::view::components::{cli_command, labelled_value, paginate, table, wildcard_hint};
-use crate::view::format::{compact, count, millis, plural, user_text};
+use crate::view::format::{compact, count, millis, plural, user_text, user_texts};
 
 /// The maximum number of cells in a heat map row. With more partitions, each cell covers several partitions and shows
 /// their highest lag.
@@ -31,14 +31,16 @@ pub(super) async fn list(visit: &mut PageRequest) -> Result<Content> {
     let names = fetch_names(&server).await?;
     let (names, pages) = paginate(&names, &visit.link, "page")?;
     let groups = fetch_infos(&server, names).await?;
+    let create = ["EGROUP", "CREATE", "mailer", "FROM", "0", "PREFIX", "order-"];
+    let create = if groups.is_empty() { cli_command(visit, &server, &create).await? } else { None };
     Ok(visit.live_content(html! {
         h1 { "Consumer groups" }
         (pages)
         @if groups.is_empty() {
             div.empty {
                 h2 { "There are no groups" @if server.prefixes.is_some() { " that your user may see" } }
-                p { "A group shares events among workers, and keeps each stream in order. This command creates one." }
-                (cli_command(&visit.console.options, &["EGROUP", "CREATE", "mailer", "FROM", "0", "PREFIX", "order-"]))
+                p { "A group shares events among workers, and keeps each stream in order." @if create.is_some() { " This command creates one." } }
+                (create.unwrap_or_default())
             }
         } @else { (render_summary(&groups)) }
     }))
@@ -70,7 +72,7 @@ pub(super) fn render_summary(groups: &[GroupInfo]) -> Markup {
         &html! {
             thead { tr { th { "Group" } th.number { "Parked" } th.number { "Lag" } th { "Lag by partition" } th { "Filter" } } }
             tbody { @for group in groups { tr id={ "group-" (group.id) } {
-                td { a href=(Link::to("group").with("group", &group.name)) { (user_text(&group.name)) } @if group.is_paused { " " span.badge.warn { "paused" } } }
+                td.name[!group.is_paused] { a href=(Link::to("group").with("group", &group.name)) { (user_text(&group.name)) } @if group.is_paused { " " span.badge.warn { "paused" } } }
                 td.number { @if group.parked() > 0 { span.badge.warn { (count(group.parked())) } } @else { "0" } }
                 td.number { (count(group.lag())) }
                 td { span.strip role="img" aria-label={ "Behind in " (plural(group.partitions.iter().filter(|it| it.lag > 0).count() as u64, "partition")) } {
@@ -116,6 +118,10 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         .filter(|it| it.resumes_in_ms > 0 || it.tries > 0 || it.last_error.is_some())
         .collect();
     let (waiting, waiting_pages) = paginate(&waiting, link, "waiting")?;
+    let may_retry =
+        !parked.is_empty() && server.may(&["EGROUP", "RETRY", id, "0", "stream"]).await?;
+    let resume = ["EGROUP", "UPDATE", id, "PAUSED", "no"];
+    let resume = if group.is_paused { cli_command(visit, &server, &resume).await? } else { None };
     Ok(visit.live_content(html! {
         h1 { (user_text(id)) }
         dl.facts {
@@ -133,8 +139,8 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             p.notice.warn { "SINCE takes milliseconds, so " (time) " is a time in the 1970s. If you meant seconds, give " (time) "000." }
         }
         @if group.is_paused {
-            p { span.badge.warn { "paused" } " The group delivers nothing. This command lets it continue." }
-            (cli_command(&visit.console.options, &["EGROUP", "UPDATE", id, "PAUSED", "no"]))
+            p { span.badge.warn { "paused" } " The group delivers nothing." @if resume.is_some() { " This command lets it continue." } }
+            (resume.unwrap_or_default())
         }
         @if !waiting.is_empty() {
             h2 { "Waiting partitions" }
@@ -145,7 +151,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
                     td.number { (it.partition.get()) }
                     td.number { @if it.resumes_in_ms > 0 { (millis(it.resumes_in_ms)) } @else { "now" } }
                     td.wrap { @if let Some(error) = &it.last_error { (user_text(error)) } }
-                    td.wrap { @if it.tries > 0 { (it.tries) " of " (failing_event(&group, it)) } }
+                    td.wrap { @if it.tries > 0 { (describe_failures(&group, it)) } }
                 } } }
             }))
         }
@@ -159,14 +165,14 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         (parked_pages)
         @if parked.is_empty() { p.muted { "No stream is parked." } } @else {
             (table("Parked streams", "", &html! {
-                thead { tr { th { "Stream" } th.number { "Version" } th { "Reason" } th.number { "Action" } } }
+                thead { tr { th { "Stream" } th.number { "Version" } th { "Reason" } th.number { @if may_retry { "Action" } @else { "State" } } } }
                 tbody { @for it in parked {
                     @let (stream, partition) = (lossy_string(&it.stream_id), it.partition.get());
                     tr id={ "parked-" (partition) "-" (it.partition_sequence) } {
-                        td { a href=(own.with("partition", partition).with("sequence", it.partition_sequence)) { (user_text(&stream)) } }
+                        td.name { a href=(own.with("partition", partition).with("sequence", it.partition_sequence)) { (user_text(&stream)) } }
                         td.number { (count(it.stream_version)) }
                         td.wrap { (user_text(&it.reason)) }
-                        td.number { @if it.is_retrying { span.badge { "retrying" } } @else {
+                        td.number { @if it.is_retrying { span.badge { "retrying" } } @else if !may_retry { "parked" } @else {
                             form method="post" action=(link.with("partition", partition).with("stream", &stream)) {
                                 button aria-label={ "Retry " (stream) } { "Retry" }
                             }
@@ -189,21 +195,25 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     }))
 }
 
-/// Names the event that holds up a partition. Servers before 0.8.0 do not report it.
-pub(super) fn failing_event(group: &GroupInfo, row: &GroupPartition) -> Markup {
+/// Says how often the event that holds up a partition has failed. Servers before 0.8.0 do not name that event.
+pub(super) fn describe_failures(group: &GroupInfo, row: &GroupPartition) -> Markup {
     let partition = row.partition.get();
-    let Some(event) = &row.failing else { return html! { "an event of partition " (partition) } };
     let link = Link::to("group").with("group", &group.name).with("partition", partition);
-    html! { a href=(link.with("sequence", event.partition_sequence)) {
-        "version " (event.stream_version) " of " (user_text(&lossy_string(&event.stream_id)))
-    } }
+    html! {
+        @if let Some(event) = &row.failing {
+            a href=(link.with("sequence", event.partition_sequence)) {
+                "Version " (count(event.stream_version)) " of " (user_text(&lossy_string(&event.stream_id)))
+            }
+        } @else { "An event of partition " (partition) }
+        " failed " (plural(row.tries.into(), "time"))
+    }
 }
 
 fn render_filter(group: &GroupInfo) -> Markup {
     if group.filter.is_empty() {
-        user_text("all events")
+        html! { "all events" }
     } else {
-        user_text(&lossy_string(&group.filter.join(&b' ')))
+        user_texts(group.filter.iter().map(|it| lossy_string(it)), " ")
     }
 }
 

@@ -12,7 +12,7 @@ mod position;
 mod retention;
 pub(crate) mod routes;
 mod search;
-mod stream;
+pub(crate) mod stream;
 mod streams;
 pub(crate) mod traffic;
 mod warnings;

@@ -6,9 +6,11 @@ use maud::html;
 use sierradb_client::GroupInfo;
 
 use super::groups;
+use super::routes::menu;
 use super::warnings::Warnings;
-use crate::error::{Result, if_permitted};
+use crate::error::Result;
 use crate::limits::PAGE_ROWS;
+use crate::link::Link;
 use crate::page_request::{Content, PageRequest};
 use crate::server::ServerConnection;
 use crate::view::components::{empty_database, labelled_value};
@@ -28,27 +30,34 @@ const SECTIONS: [&str; 8] = [
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
+    if !visit.permitted_pages().contains("") {
+        return Ok(start_elsewhere(visit));
+    }
     let (info, mut attention) = (server.info(&SECTIONS).await?, Warnings::default());
     attention.check_server(&info, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-    let histograms = if_permitted(server.call(&["LATENCY", "HISTOGRAM"]).await)?;
+    let histograms = server.call_if_permitted(&["LATENCY", "HISTOGRAM"]).await?;
     histograms.iter().for_each(|it| visit.traffic.add_sample(it));
     let nodes = info.number("node_count");
     if nodes > 1 {
-        let status = if_permitted(server.call(&["ECLUSTER", "STATUS"]).await)?;
-        match status.zip(if_permitted(server.call(&["ECLUSTER", "NODES"]).await)?) {
+        let status = server.call_if_permitted(&["ECLUSTER", "STATUS"]).await?;
+        match status.zip(server.call_if_permitted(&["ECLUSTER", "NODES"]).await?) {
             Some((status, nodes)) => attention.check_cluster(&status, nodes.items()?),
             None => attention.check_peers(&info),
         }
     }
     // Skip the consumer groups while a bucket is unavailable. Without a leader, `EGROUP` would delay the overview for
     // seconds, just when it is needed most.
-    let groups = match nodes > 1 && info.number("unavailable_buckets") > 0 {
+    let is_unavailable = nodes > 1 && info.number("unavailable_buckets") > 0;
+    let groups = match is_unavailable || !visit.permitted_pages().contains("groups") {
         true => None,
         false => check_groups(&server, &mut attention).await.ok(),
     };
     attention.unchecked.extend(groups.is_none().then(|| "the consumer groups".to_owned()));
     let backup_age = info.text("last_backup_age_seconds").parse();
     let backup = backup_age.map_or("none reported".to_owned(), |age| seconds(age) + " ago");
+    let has_all = info.number("held") == server.partitions;
+    let is_empty = has_all && info.number("events") == 0;
+    let first_steps = if is_empty { Some(empty_database(visit, &server).await?) } else { None };
     let content = html! {
         div.heading {
             h1 { "Overview" }
@@ -58,10 +67,10 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             }
         }
         (attention.render())
-        @if info.number("events") == 0 && info.number("held") > 0 { (empty_database(&visit.console.options)) }
+        (first_steps.unwrap_or_default())
         @if histograms.is_some() { (visit.traffic.charts()) } @else { p.notice { "The charts need the permission +latency|histogram." } }
         dl.tiles #sizes {
-            (labelled_value("Events", count(info.number("events"))))
+            (labelled_value(if has_all { "Events appended" } else { "Events appended here" }, count(info.number("events"))))
             (labelled_value("Log on disk", size(info.number("bytes").saturating_sub(info.number("compaction_saved_bytes")))))
             (labelled_value("Disk free", size(info.number("disk_free_bytes"))))
             (labelled_value("Memory", size(info.number("used_memory_rss"))))
@@ -72,6 +81,17 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         @if let Some(groups) = groups.filter(|it| !it.is_empty()) { h2 { "Consumer groups" } (groups::render_summary(&groups)) }
     };
     Ok(visit.live_content(content))
+}
+
+/// Leads a user who may not see the overview to the first page that this user may see.
+fn start_elsewhere(visit: &PageRequest) -> Content {
+    match menu(visit).find(|(page, _)| matches!(*page, "events" | "streams")) {
+        Some((page, _)) => Content::Redirect(Link::to(page)),
+        None => Content::Fixed(html! {
+            h1 { "Open a stream" }
+            p.empty { "Your user may not see the overview or list events. Enter the id of a stream or an event in the search box." }
+        }),
+    }
 }
 
 async fn check_groups(

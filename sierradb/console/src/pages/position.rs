@@ -20,14 +20,16 @@ pub(super) async fn fetch_position(
     server: &ServerConnection,
     event: &TaggedEvent,
 ) -> Result<Option<Position>> {
-    match server.call(&["EGET", &event.event_id.to_string(), "WITHPOSITION"]).await {
+    match server.call_if_permitted(&["EGET", &event.event_id.to_string(), "WITHPOSITION"]).await {
         // Servers before 0.7.0 refuse the option, and `EGET` can need other buckets than that of the event.
-        Ok(Value::Null)
-        | Err(PageError::Invalid(_) | PageError::Denied(_) | PageError::Unavailable(_)) => Ok(None),
+        Ok(None | Some(Value::Null)) | Err(PageError::Invalid(_) | PageError::Unavailable(_)) => {
+            Ok(None)
+        }
         // An id is unique only within a partition, so the reply can be about another event.
-        reply => Ok(read_positioned(&reply?)?.filter(|it| {
+        Ok(Some(reply)) => Ok(read_positioned(&reply)?.filter(|it| {
             it.partition == event.partition_id && it.sequence == event.partition_sequence
         })),
+        Err(error) => Err(error),
     }
 }
 

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use sierradb_protocol::GroupName;
 use sierradb_protocol::reply::ListedRule;
 
-use crate::error::{Result, if_permitted};
+use crate::error::Result;
 use crate::link::Link;
 use crate::page_request::{Content, PageRequest};
 use crate::view::components::{cli_command, paginate, table};
@@ -12,22 +12,19 @@ use crate::view::format::{count, seconds, size, user_text};
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let server = visit.server().await?;
-    let Some(reply) = if_permitted(server.call(&["ERETAIN", "LIST"]).await)? else {
-        return Ok(Content::Fixed(html! {
-            h1 { "Retention rules" }
-            p.notice { span { "Your user may not list the retention rules. It needs the permission " code { "+eretain|list" } "." } }
-        }));
-    };
-    let rules = ListedRule::read_all(&reply)?;
+    let rules = ListedRule::read_all(&server.call(&["ERETAIN", "LIST"]).await?)?;
     let (rules, pages) = paginate(&rules, &visit.link, "page")?;
+    let estimate = ["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"];
+    let estimate =
+        if rules.is_empty() { cli_command(visit, &server, &estimate).await? } else { None };
     Ok(visit.live_content(html! {
         h1 { "Retention rules" }
         (pages)
         @if rules.is_empty() {
             div.empty {
                 h2 { "There are no retention rules" }
-                p { "A rule trims old events. This command shows what a rule of 30 days would trim, and changes nothing." }
-                (cli_command(&visit.console.options, &["ERETAIN", "SET", "telemetry-", "AGE", "2592000000", "DRYRUN"]))
+                p { "A rule trims old events." @if estimate.is_some() { " This command shows what a rule of 30 days would trim, and changes nothing." } }
+                (estimate.unwrap_or_default())
             }
         } @else {
             (table("Retention rules", "rules", &html! {
@@ -46,7 +43,7 @@ fn render_rule(ListedRule { rule, held_by, .. }: &ListedRule) -> Markup {
     let age = |ms| if ms < 1_000 { format!("{ms} ms") } else { seconds(ms / 1_000) };
     html! {
         tr {
-            td { a href=(Link::to("streams").with("prefix", &rule.prefix)) { (user_text(&rule.prefix)) } }
+            td.name { a href=(Link::to("streams").with("prefix", &rule.prefix)) { (user_text(&rule.prefix)) } }
             td.groups {
                 @if held_by.is_empty() { span.muted { "no group" } }
                 @for group in held_by {

@@ -10,9 +10,10 @@ use super::{
 use crate::error::{PageError, Result};
 use crate::link::Link;
 use crate::page_request::{Content, PageRequest};
+use crate::view::format::isolated;
 use crate::view::layout::login_form;
 
-pub(crate) const MENU: [(&str, &str); 7] = [
+const MENU: [(&str, &str); 7] = [
     ("", "Overview"),
     ("events", "Events"),
     ("streams", "Streams"),
@@ -34,12 +35,12 @@ pub(crate) struct Route {
     pub(crate) render: Render,
 }
 
-static ROUTES: [Route; 17] = [
+static ROUTES: [Route; 18] = [
     route("", "Overview", Some(""), |it| overview::show(it).boxed()),
     route("events", "Events", Some("events"), |it| events::show(it).boxed()),
     route("streams", "Streams", Some("streams"), |it| streams::show(it).boxed()),
     route("stream", "Stream", Some("streams"), |it| stream::show(it).boxed()),
-    route("jump", "Jump", Some("streams"), |it| stream::redirect_to_start(it).boxed()),
+    route("jump", "Jump", Some("streams"), |it| stream::jump(it).boxed()),
     route("event", "Event", Some("streams"), |it| event::show(it).boxed()),
     route("append", "Append", Some("streams"), |it| append::show(it).boxed()).with_form(),
     route("retention", "Retention rules", Some("streams"), |it| retention::show(it).boxed()),
@@ -50,8 +51,9 @@ static ROUTES: [Route; 17] = [
     route("help", "Help", Some("help"), |_| async { Ok(help::show()) }.boxed()),
     route("search", "Search", None, |it| search::show(it).boxed()),
     route("login", "Log in", None, |it| login(it).boxed()).with_form(),
-    // `http::download` serves the next two paths. Their routes are used only to render error pages.
+    // `http::download` serves the next three paths. Their routes are used only to render error pages.
     route("events.jsonl", DOWNLOAD, None, not_found),
+    route("stream.jsonl", DOWNLOAD, None, not_found),
     route("bytes", DOWNLOAD, None, not_found),
 ];
 
@@ -61,6 +63,11 @@ static UNKNOWN: Route = route("", "Not found", None, not_found);
 
 pub(crate) fn find(page: &str) -> &'static Route {
     ROUTES.iter().find(|route| route.page == page).unwrap_or(&UNKNOWN)
+}
+
+/// Returns the pages of the menu that the visitor's user may open, with their labels.
+pub(crate) fn menu(visit: &PageRequest) -> impl Iterator<Item = (&'static str, &'static str)> {
+    MENU.into_iter().filter(|(page, _)| visit.permitted_pages().contains(page))
 }
 
 impl Route {
@@ -81,8 +88,8 @@ impl Route {
     pub(crate) fn title(&self, link: &Link) -> String {
         let subjects =
             ["stream", "version", "view", "group", "q", "name", "prefix", "tag", "since"];
-        let words = subjects.into_iter().filter_map(|name| link.get(name));
-        words.chain([self.label]).collect::<Vec<_>>().join(" · ")
+        let words = subjects.into_iter().filter_map(|name| link.get(name)).map(isolated);
+        words.chain([self.label.to_owned()]).collect::<Vec<_>>().join(" · ")
     }
 }
 

@@ -15,13 +15,16 @@ use crate::list::scan::{Direction, scan};
 use crate::list::source::ListSource;
 use crate::page_request::{Content, PageRequest, Progress};
 use crate::server::{ServerConnection, lossy_string};
-use crate::view::components::{button, empty_database, input, table, wildcard_hint};
+use crate::view::components::{append_button, button, empty_database, input, table, wildcard_hint};
 use crate::view::format::{count, time, user_text};
 
 /// The prefix of the streams in which the server announces erasures.
 const ERASURE_PREFIX: &str = "sierradb.erased.";
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
+    if let Some(link) = visit.link.without_final_wildcard() {
+        return Ok(Content::Redirect(link));
+    }
     let server = visit.server().await?;
     let source = ListSource::for_partitions(server.clone(), &Link::default())?;
     let ends = source.end_cursor().await?;
@@ -30,7 +33,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     let (link, is_empty) = (visit.link.with("prefix", prefix), ends.iter().all(|end| *end == 0));
     let bookmarks = &visit.console.bookmarks;
     let cursor = bookmarks.expand(link.get("cursor").unwrap_or("0"))?;
-    let page = fetch_streams(&server, &link, cursor, &visit.progress, &ends).await?;
+    let page = fetch_streams(&server, &link, cursor, PAGE_ROWS, &visit.progress, &ends).await?;
     let links: Vec<_> = page
         .streams
         .iter()
@@ -50,8 +53,16 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             ids.chain(links.iter().filter_map(|it| it.get("stream"))).filter_map(category).collect()
         }
     };
+    let has_trims = infos.iter().flatten().flatten().any(|(_, trimmed)| *trimmed > 0);
+    let first_steps = if is_empty { Some(empty_database(visit, &server).await?) } else { None };
     let content = html! {
-        div.heading { h1 { "Streams" } a.button.end href=(Link::to("retention")) { "Retention rules" } }
+        div.heading {
+            h1 { "Streams" }
+            div.actions.end {
+                (append_button(visit))
+                @if visit.permitted_pages().contains("retention") { (button("Retention rules", Some(Link::to("retention")))) }
+            }
+        }
         form.fields action="./streams" {
             (input("Prefix", "prefix", &link, "any"))
             button { "List" }
@@ -71,21 +82,19 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             (button("Show their events", Some(Link::to("events").with("prefix", prefix))))
             @if page.has_more { span.muted { "The list goes through one partition after another, and is not complete yet." } }
         }
-        @if is_empty {
-            (empty_database(&visit.console.options))
+        @if let Some(first_steps) = first_steps {
+            (first_steps)
         } @else if links.is_empty() {
             p.empty { "No " @if link.get("cursor").is_some() { "further " } "stream id begins with “" (user_text(prefix)) "”." }
         } @else {
             (table("Streams", "", &html! {
-                thead { tr { th { "Stream" } th.number { "Events" } th { "Last event" } th { "Last time (UTC)" } th.number { "Partition" } } }
+                thead { tr { th { "Stream" } th.number { "Events" } @if has_trims { th.number { "Trimmed" } } th { "Last event" } th { "Last time (UTC)" } th.number { "Partition" } } }
                 tbody { @for (link, info) in links.iter().zip(infos) { tr {
-                    td { a href=(link) { (user_text(link.get("stream").unwrap_or_default())) } }
+                    td.name { a href=(link) { (user_text(link.get("stream").unwrap_or_default())) } }
                     @if let Some((info, trimmed)) = info.flatten() {
-                        td.number {
-                            @if trimmed > 0 { span.badge { (count(trimmed)) " trimmed" } " " }
-                            (count((info.stream_version + 1).saturating_sub(trimmed)))
-                        }
-                        td { a href=(link.with_page("event").with("version", info.stream_version)) { (user_text(&lossy_string(&info.last_event_name))) } }
+                        td.number { (count((info.stream_version + 1).saturating_sub(trimmed))) }
+                        @if has_trims { td.number.trimmed { (count(trimmed)) } }
+                        td.name { a href=(link.with_page("event").with("version", info.stream_version)) { (user_text(&lossy_string(&info.last_event_name))) } }
                         td { (time(info.last_timestamp_ms)) }
                         td.number { (info.partition_id.get()) }
                     }
@@ -96,11 +105,23 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     Ok(if is_empty { visit.live_content(content) } else { Content::Fixed(content) })
 }
 
-/// Fetches one page of streams. This can take many requests, because the server scans the log to find them.
+/// Returns true if a stream id begins with the `prefix` of `link`.
+pub(super) async fn has_streams(
+    server: &ServerConnection,
+    link: &Link,
+    progress: &Progress,
+) -> Result<bool> {
+    let ends = ListSource::for_partitions(server.clone(), link)?.end_cursor().await?;
+    let page = fetch_streams(server, link, "0".to_owned(), 1, progress, &ends).await?;
+    Ok(!page.streams.is_empty())
+}
+
+/// Fetches up to `limit` streams. This can take many requests, because the server scans the log to find them.
 async fn fetch_streams(
     server: &ServerConnection,
     link: &Link,
     mut cursor: String,
+    limit: usize,
     progress: &Progress,
     ends: &[u64],
 ) -> Result<StreamPage> {
@@ -109,12 +130,12 @@ async fn fetch_streams(
     let started = Instant::now();
     progress.set(0, ends.iter().sum());
     loop {
-        let wanted = (PAGE_ROWS - streams.len()).to_string();
+        let wanted = (limit - streams.len()).to_string();
         let request = [&["ESTREAMS", &cursor, "COUNT", &wanted][..], &prefix].concat();
         let mut page = StreamPage::read(&server.call(&request).await?)?;
         streams.append(&mut page.streams);
         let is_enough = !streams.is_empty() && started.elapsed() > LISTING_TIMEOUT;
-        if !page.has_more || streams.len() >= PAGE_ROWS || is_enough {
+        if !page.has_more || streams.len() >= limit || is_enough {
             streams.sort_by(|a, b| a.stream_id.cmp(&b.stream_id));
             return Ok(StreamPage { streams, ..page });
         }

@@ -128,8 +128,8 @@ impl Warnings {
             self.add("warn", "waiting-groups", &html! { (subject) " is paused." });
         }
         if let Some(row) = failing.max_by_key(|it| it.tries) {
-            let event = super::groups::failing_event(group, row);
-            self.add("warn", "waiting-groups", &html! { (subject) " waits for " (event) ", which has failed " (plural(row.tries.into(), "time")) "." });
+            let failures = super::groups::describe_failures(group, row);
+            self.add("warn", "waiting-groups", &html! { (subject) " is waiting. " (failures) "." });
         } else if waited > WAITING_SECONDS && !group.is_paused {
             let sentence =
                 html! { (subject) " has an event that has waited for " (seconds(waited)) "." };

@@ -9,7 +9,7 @@ use super::binary;
 use super::indent::indent;
 use crate::limits::{PREVIEW_CHARS, SHOWN_BYTES, SHOWN_HEX_BYTES};
 use crate::link::Link;
-use crate::view::format::visible_char;
+use crate::view::format::visible;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PayloadFormat {
@@ -118,8 +118,8 @@ fn hex_line((number, bytes): (usize, &[u8])) -> String {
 /// Renders text in which each UUID is a link to the event, stream or tag that it names.
 fn link_uuids(text: &str) -> Markup {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '-';
-    let text: String =
-        text.chars().map(|it| if "\t\n".contains(it) { it } else { visible_char(it) }).collect();
+    let show_line = |line: &str| line.split('\t').map(visible).collect::<Vec<_>>().join("\t");
+    let text = text.split('\n').map(show_line).collect::<Vec<_>>().join("\n");
     html! { @for piece in text.split_inclusive(is_separator) {
         @let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
         @if word.len() == Hyphenated::LENGTH && Uuid::try_parse(word).is_ok() {

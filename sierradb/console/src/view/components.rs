@@ -1,12 +1,13 @@
 //! Small HTML components that several pages share.
 
 use maud::{Markup, Render, html};
+use sierradb_protocol::{Syntax, quote_word};
 
-use super::format::{count, user_text};
-use crate::console::ConsoleOptions;
+use super::format::{count, user_text, user_texts};
 use crate::error::Result;
 use crate::limits::PAGE_ROWS;
 use crate::link::Link;
+use crate::page_request::PageRequest;
 use crate::server::ServerConnection;
 
 /// Renders a link that looks like a button. Without a `target` it is disabled instead of hidden, so that the layout
@@ -40,7 +41,7 @@ pub(crate) fn tags(tags: &[String]) -> Markup {
 /// If the user may read only some stream prefixes, renders a notice that the list is limited to those prefixes.
 pub(crate) fn scope_notice(server: &ServerConnection) -> Markup {
     html! { @if let Some(prefixes) = server.prefixes.as_ref().filter(|it| !it.is_empty()) {
-        span.muted { "only streams that begin with " (user_text(&prefixes.join(", "))) }
+        span.muted { "only streams that begin with " (user_texts(prefixes, ", ")) }
     } }
 }
 
@@ -57,30 +58,47 @@ pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Markup {
     } }
 }
 
-/// Renders a `redis-cli` command, quoted for a POSIX shell, with a button that copies it.
-pub(crate) fn cli_command(options: &ConsoleOptions, arguments: &[&str]) -> Markup {
+/// Renders a `redis-cli` command, quoted for a POSIX shell, with a button that copies it. Returns `None` if the visitor's
+/// user may not run it.
+pub(crate) async fn cli_command(
+    visit: &PageRequest,
+    server: &ServerConnection,
+    arguments: &[&str],
+) -> Result<Option<Markup>> {
+    if !server.may(arguments).await? {
+        return Ok(None);
+    }
+    let options = &visit.console.options;
     let (host, port) = options.server.rsplit_once(':').unwrap_or((&options.server, "9090"));
-    let tls: &[&str] = if options.tls.is_some() { &["--tls"] } else { &[] };
-    let words =
-        [&["redis-cli", "-3", "-h", host.trim_matches(['[', ']']), "-p", port], tls, arguments]
-            .concat();
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.:/".contains(it);
-    let quoted = |word: &&str| match word.chars().all(is_plain) {
-        true => (*word).to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    };
-    html! { div.command {
-        code { (words.iter().map(quoted).collect::<Vec<_>>().join(" ")) }
+    let mut words = vec!["redis-cli", "-3", "-h", host.trim_matches(['[', ']']), "-p", port];
+    words.extend(options.tls.as_ref().map(|_| "--tls"));
+    words.extend(server.user.iter().flat_map(|user| ["--user", user, "--askpass"]));
+    words.extend(arguments);
+    let quoted = words.iter().map(|word| quote_word(word, Syntax::Shell));
+    Ok(Some(html! { div.command {
+        code { @for (index, word) in quoted.enumerate() { @if index > 0 { " " } bdi { (word) } } }
         button type="button" data-copy { "Copy" }
-    } }
+    } }))
 }
 
-pub(crate) fn empty_database(options: &ConsoleOptions) -> Markup {
-    html! { div.empty {
+/// Renders the link to the form that appends an event, if the visitor's user may use it.
+pub(crate) fn append_button(visit: &PageRequest) -> Markup {
+    html! { @if visit.permitted_pages().contains("append") { (button("Append an event", Some(Link::to("append")))) } }
+}
+
+pub(crate) async fn empty_database(
+    visit: &PageRequest,
+    server: &ServerConnection,
+) -> Result<Markup> {
+    let append = ["EAPPEND", "user-1", "UserRegistered", "PAYLOAD", r#"{"name":"Alice"}"#];
+    let command = cli_command(visit, server, &append).await?;
+    Ok(html! { div.empty {
         h2 { "There are no events yet" }
-        p { "Append the first one with this command, or " a href=(Link::to("append")) { "with a form" } "." }
-        (cli_command(options, &["EAPPEND", "user-1", "UserRegistered", "PAYLOAD", r#"{"name":"Alice"}"#]))
-    } }
+        @if let Some(command) = command {
+            p { "Append the first one with this command, or " a href=(Link::to("append")) { "with a form" } "." }
+            (command)
+        }
+    } })
 }
 
 /// Returns the page of `items` that the parameter `parameter` selects, and the links to its neighbours.

@@ -59,9 +59,43 @@ pub(crate) fn time(time_ms: u64) -> Markup {
     html! { time { span.muted { (time.date()) } (format!(" {hour:02}:{minute:02}:{second:02}.{milli:03}")) } }
 }
 
-/// Renders user-supplied text. It keeps its spaces, and right-to-left letters do not reorder the surrounding text.
+/// Renders user-supplied text. It keeps its spaces and marks those at its ends, and right-to-left letters do not reorder
+/// the surrounding text.
 pub(crate) fn user_text(text: &str) -> Markup {
-    html! { bdi { (text.chars().map(visible_char).collect::<String>()) } }
+    let text = visible(text);
+    let (before, rest) = text.split_at(text.len() - text.trim_start().len());
+    let (middle, after) = rest.split_at(rest.trim_end().len());
+    let mark = |spaces: &str| html! { @if !spaces.is_empty() { span.space { (spaces) } } };
+    html! { bdi { (mark(before)) (middle) (mark(after)) } }
+}
+
+/// Renders a list of user-supplied texts, which stay in their order whatever their direction.
+pub(crate) fn user_texts(texts: impl IntoIterator<Item: AsRef<str>>, separator: &str) -> Markup {
+    html! { @for (index, text) in texts.into_iter().enumerate() {
+        @if index > 0 { (separator) }
+        (user_text(text.as_ref()))
+    } }
+}
+
+/// Like [`user_text`], but the strings of JSON stay in their order.
+pub(crate) fn payload_preview(text: &str) -> Markup {
+    if text.is_ascii() || !text.starts_with(['{', '[']) {
+        return user_text(text);
+    }
+    html! { @for (index, piece) in visible(text).split('"').enumerate() {
+        @if index > 0 { "\"" }
+        bdi { (piece) }
+    } }
+}
+
+/// Like [`user_text`], for places without markup, such as a title or an error.
+pub(crate) fn isolated(text: &str) -> String {
+    // FIRST STRONG ISOLATE and POP DIRECTIONAL ISOLATE have the effect of `<bdi>`.
+    if text.is_ascii() { visible(text) } else { format!("\u{2068}{}\u{2069}", visible(text)) }
+}
+
+pub(crate) fn quoted(text: &str) -> String {
+    format!("“{}”", isolated(text))
 }
 
 /// Like [`user_text`], but a narrow column shortens a long id in the middle, because ids can differ at either end.
@@ -70,7 +104,8 @@ pub(crate) fn user_text(text: &str) -> Markup {
 /// read as two words.
 pub(crate) fn stream_id(text: &str) -> Markup {
     // Text in other scripts stays whole, because a split could break its letters or its direction.
-    let is_plain = text.bytes().all(|it| it.is_ascii_graphic() || it == b' ');
+    let is_plain =
+        text.bytes().all(|it| it.is_ascii_graphic() || it == b' ') && text == text.trim();
     match text.split_at_checked(text.len().saturating_sub(ID_TAIL_LEN)) {
         Some((head, tail)) if is_plain && head.len() > ID_TAIL_LEN => {
             html! { bdi.split aria-hidden="true" { span { (head) } (tail) } }
@@ -79,11 +114,27 @@ pub(crate) fn stream_id(text: &str) -> Markup {
     }
 }
 
-/// Replaces a control character with its symbol, such as `␊`.
-pub(crate) fn visible_char(letter: char) -> char {
-    match letter {
-        '\0'..='\x1f' => char::from_u32(0x2400 + u32::from(letter)).unwrap_or(letter),
-        '\x7f' => '␡',
-        _ => letter,
+/// Replaces each hidden character with its symbol, such as `␊`, or with its code point.
+pub(crate) fn visible(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\0'..='\x1f' => shown.extend(char::from_u32(0x2400 + u32::from(letter))),
+            '\x7f' => shown.push('␡'),
+            _ if is_hidden(letter) => shown += &format!("‹U+{:04X}›", u32::from(letter)),
+            _ => shown.push(letter),
+        }
     }
+    shown
+}
+
+/// Returns true for characters that have no width, break a line, or change the direction of text. The joiners do not
+/// count, because emoji and several scripts need them.
+pub(crate) fn is_hidden(letter: char) -> bool {
+    letter.is_control()
+        || matches!(
+            letter,
+            '\u{ad}' | '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}'
+        )
+        || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
 }

@@ -6,7 +6,7 @@ use super::format::{count, user_text};
 use crate::error::PageError;
 use crate::link::Link;
 use crate::page_request::PageRequest;
-use crate::pages::routes::{MENU, Route};
+use crate::pages::routes::{Route, menu};
 
 pub(crate) const DOCUMENT_END: &str = "</main></body></html>";
 
@@ -25,11 +25,11 @@ pub(crate) fn document_start(route: &Route, visit: &PageRequest) -> String {
     let header = html! { header {
         a.skip href="#main" { "Skip to the content" }
         a.brand href="./" title=(server) { img src="./icon.svg" alt="" width="22" height="22"; "SierraDB" }
-        nav.menu aria-label="Main" { @for (page, label) in MENU {
+        nav.menu aria-label="Main" { @for (page, label) in menu(visit) {
             a href=(Link::to(page)) aria-current=[(route.menu == Some(page)).then_some("page")] { (label) }
         } }
         form.search role="search" action="./search" {
-            input #search type="search" name="q" required aria-label="Search" aria-keyshortcuts="/"
+            input #search type="search" name="q" value=[visit.link.get("q")] required aria-label="Search" aria-keyshortcuts="/"
                 placeholder="Stream, prefix, tag, event id or position" autocomplete="off" spellcheck="false";
         }
         button #live type="button" disabled { "Pause" }
@@ -59,6 +59,25 @@ pub(crate) fn error_notice(error: &PageError) -> Markup {
     let is_expected =
         matches!(error, PageError::Denied(_) | PageError::NotFound(_) | PageError::Trimmed);
     html! { p.notice.bad[!is_expected] { (error) } }
+}
+
+/// Renders the links that lead on from an error: to the stream or group of the request, and to a page of the menu.
+pub(crate) fn ways_on(route: &Route, visit: &PageRequest, error: &PageError) -> Markup {
+    let link = &visit.link;
+    let subject = match (link.get("group"), link.get("stream")) {
+        (Some(_), _) => Some(("Show the group", link.only(&["group"]).with_page("group"))),
+        (_, Some(_)) => {
+            Some(("Show the stream", link.only(&["stream", "key"]).with_page("stream")))
+        }
+        (None, None) => None,
+    };
+    let subject = subject.filter(|(_, it)| it != link && !matches!(error, PageError::Denied(_)));
+    let others = menu(visit).filter(|(page, _)| Link::to(page) != *link);
+    let nearest = others.min_by_key(|(page, _)| *page != route.menu.unwrap_or("streams"));
+    html! { div.toolbar #ways-on {
+        @if let Some((label, target)) = subject { a.button href=(target) { (label) } }
+        @if let Some((page, label)) = nearest { a.button href=(Link::to(page)) { "Go to " (label) } }
+    } }
 }
 
 pub(crate) fn login_form(user: Option<&str>, next: &Link, problem: Option<&str>) -> Markup {

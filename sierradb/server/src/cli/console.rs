@@ -26,9 +26,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
 use crate::base::config::{Config, PlaintextPolicy, split_address};
-use crate::base::event_view::view_received;
-use crate::cli::tool::{ServerArgs, parse_time};
-use crate::serve::pubsub::json;
+use crate::cli::tool::{ServerArgs, format_download_line, parse_utc_time};
 
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:9080";
 
@@ -184,8 +182,8 @@ impl ConsoleListener {
             user: None,
             public_url: None,
             port: self.listener.local_addr().port(),
-            parse_time,
-            dump_line: |event| json::encode_event(view_received(event), None).finish(),
+            parse_time: parse_utc_time,
+            dump_line: format_download_line,
         }
     }
 

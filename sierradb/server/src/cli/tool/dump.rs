@@ -8,6 +8,8 @@
 //! were printed, because a concurrent trim can leave gaps.
 
 mod coverage;
+#[cfg(feature = "console")]
+pub(super) mod download;
 mod ordered;
 mod printer;
 mod trims;

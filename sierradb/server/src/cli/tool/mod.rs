@@ -34,9 +34,13 @@ pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs};
 pub use backup::{BackupArgs, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on};
 pub use bench::run_bench;
 pub use cluster::{ClusterAction, ClusterArgs, NodeArg, NodeArgs, run_cluster, run_cluster_on};
+#[cfg(feature = "console")]
+pub(super) use dump::download::format_download_line;
 pub use dump::{run_dump_events, run_dump_events_on};
 pub use group::{GroupAction, GroupArgs, run_group};
 pub use import::{run_import, run_import_on};
 pub use ping::{run_ping, run_ping_on};
 pub use stdio::ToolOutput;
 pub use time::parse_time;
+#[cfg(feature = "console")]
+pub(super) use time::parse_utc_time;

@@ -23,6 +23,12 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
     parse_time_in(text, is_local_zone_utc)
 }
 
+/// Like [`parse_time`], for a field whose label says that a time without a zone is UTC.
+#[cfg(feature = "console")]
+pub(in crate::cli) fn parse_utc_time(text: &str) -> Result<u64, String> {
+    parse_time_in(text, |_| true)
+}
+
 /// `is_utc` says whether a time without a zone means UTC, given the Unix time that it would then be.
 fn parse_time_in(text: &str, is_utc: fn(i64) -> bool) -> Result<u64, String> {
     let text = text.trim().to_ascii_uppercase();
