@@ -209,6 +209,9 @@ fn next_step(args: &ImportArgs, outcome: &ImportReport, error: &ImportError) -> 
             "To resume, run the command again with --source={}; no event is stored twice.",
             quote_word(args.source_name(), Syntax::Shell)
         ),
+        ImportError::Write(WriteError::Line { .. }) => {
+            "Resolve this, and run the same command again; no event is stored twice. --dry-run lists all conflicts.".to_owned()
+        }
         _ => "Run the same command again to resume; no event is stored twice.".to_owned(),
     })
 }
