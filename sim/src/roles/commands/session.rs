@@ -9,13 +9,24 @@ use super::appends::{self, events_of};
 use super::client::{Client, PendingRequest};
 use super::connection_commands::check_cut;
 use super::log::PartitionEnds;
-use super::replies::{Dialect, Reply, ensure, error, refusal_reply, simple_string};
+use super::replies::{Dialect, Reply, ensure, error, refusal_reply, short_debug, simple_string};
 use super::subscriptions::Subscription;
 use crate::oracle::acl::PendingAclCheck;
+use crate::roles::split_args;
 use crate::violation::CheckResult;
 
 /// The fixed overhead that a queued command other than an append adds to the size of its transaction.
 const QUEUED_COMMAND_BYTES: usize = 128;
+
+/// Valid requests that the server must refuse as mistakes. No role creates anything that they match.
+pub(super) const MISTAKES: [&str; 6] = [
+    "EMAPPEND 550e8400-e29b-41d4-a716-446655440000 none Booked EXPECTED_VERSOIN empty",
+    "EWRITE * KEY none CHECK TAG none:* EVENT none Booked",
+    "ESUB none FORM 0",
+    "EREAD STREAMS none NAME x",
+    "EALL 0 NAME None*",
+    "ESTREAMS 0 PREFIX k*",
+];
 
 /// The modelled state of a connection, as of the last checked reply.
 #[derive(Debug, Default)]
@@ -223,6 +234,13 @@ impl Client<'_> {
         }
         if self.session.is_subscriber() && !spec.runs_in_subscriber_mode() {
             reply.require_refusal(&Refusal::SubscriberMode { command: spec.name })?;
+            return Ok(true);
+        }
+        if MISTAKES.iter().any(|it| pending.request == split_args(it)) {
+            let is_refused =
+                matches!(reply.value, Value::Error { code: ErrorCode::InvalidArg, .. })
+                    || self.is_error_excused(pending, reply)?;
+            ensure(is_refused, "mistake", || short_debug(reply.value))?;
             return Ok(true);
         }
         Ok(false)

@@ -13,6 +13,7 @@ use super::appends::{Append, events_of, key_of};
 use super::client::Client;
 use super::log::{self, NS_PER_MS};
 use super::replies::{Dialect, Reply};
+use super::session::MISTAKES;
 use super::{StepKind, encoding, pick, to_usize};
 use crate::oracle::conditions;
 use crate::roles::command_table::{self, CommandEntry};
@@ -138,6 +139,10 @@ impl Client<'_> {
             match entry.names() {
                 ("MULTI", _) => self.test_transaction(rng).await?,
                 ("CLIENT", "REPLY") => self.test_replies_off(rng).await?,
+                _ if rng.chance(1, 30) => {
+                    let request = split_args(pick(rng, &MISTAKES));
+                    self.queue_request(rng, request);
+                }
                 _ => {
                     let request = self.random_request(rng, entry);
                     self.submit(rng, request).await?;

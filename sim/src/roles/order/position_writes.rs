@@ -58,8 +58,8 @@ async fn write(
         Some(Value::Error { code: ErrorCode::NoPerm | ErrorCode::NoAuth, text }) => {
             world.check_failure(attempt, &AppendFailure::Busy, text)?
         }
-        // The node may have to read the partition of the cause, which can be in any bucket.
-        Some(Value::Error { code: ErrorCode::ReadErr, text }) if after.is_some() => {
+        // The node may have to read the partition of the cause or of the stream's default key, which can be in any bucket.
+        Some(Value::Error { code: ErrorCode::ReadErr, text }) => {
             world.check_read_error(None, text)?;
             world.check_failure(attempt, &AppendFailure::Busy, text)?;
         }

@@ -19,7 +19,7 @@ use sierradb_protocol::command::{
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 use sierradb_protocol::{
-    Condition, Filter, GroupName, PartitionId, Quoted, Refusal, Selector, StreamId,
+    Condition, Filter, GroupName, Key, PartitionId, Quoted, Refusal, Selector, StreamId,
 };
 use uuid::Uuid;
 
@@ -35,6 +35,8 @@ pub(crate) struct Suspects {
     certain: Option<Refusal>,
     /// The streams that must exist, each with its explicit key and the error if it does not.
     streams: BTreeMap<(StreamId, Option<Uuid>), Refusal>,
+    /// The key of a write, which applies to all of `streams`.
+    write_key: Option<Key>,
     /// The filters that must match an event, each with the error if it does not.
     filters: Vec<(Filter, Refusal)>,
     /// The group that the request creates. If it exists, the request changes nothing and is not refused.
@@ -68,8 +70,10 @@ impl Suspects {
             }
         }
         self.certain.map_or(Ok(()), Err)?;
+        let rule = database.key_rule();
+        let write_key = self.write_key.map(|it| rule.resolve(&it).uuid());
         for ((id, key), refusal) in self.streams {
-            let key = key.unwrap_or_else(|| database.key_rule().key_of(id.as_bytes()));
+            let key = key.or(write_key).unwrap_or_else(|| rule.key_of(id.as_bytes()));
             let version = database.stream_version(database.partition_of_key(key), &id).await;
             version.map_err(errors::read_refusal)?.ok_or(refusal)?;
             tokio::task::yield_now().await;
@@ -120,7 +124,7 @@ impl Suspects {
                     if let Topic::Stream(id, key) = &channel.topic {
                         // The parser fills in the key of the whole id, and the database's rule replaces it.
                         let is_given = *key != default_partition_key(id.as_bytes());
-                        self.add_followed_stream(id, is_given.then_some(*key));
+                        self.add_stream_pattern(id, is_given.then_some(*key));
                     }
                 }
             }
@@ -155,8 +159,15 @@ impl Suspects {
             _ => events().flat_map(|it| &it.tags).any(|it| it == value),
         };
         for condition in &write.conditions {
-            if let Condition::Absent { selector, .. } = condition {
-                self.add_selector(selector, is_written);
+            match condition {
+                Condition::Absent { selector, .. } => self.add_selector(selector, is_written),
+                Condition::Stream { stream_id, .. } => {
+                    if is_pattern(stream_id) && events().all(|it| it.event.stream_id != *stream_id)
+                    {
+                        self.write_key.clone_from(&write.key);
+                        self.add_stream_pattern(stream_id, None);
+                    }
+                }
             }
         }
     }
@@ -173,7 +184,7 @@ impl Suspects {
     fn add_streams(&mut self, list: StreamList, ESub { sources, .. }: &ESub) {
         for (nth, source) in sources.iter().enumerate() {
             let (id, key) = (&source.stream_id, source.partition_key);
-            self.add_followed_stream(id, key);
+            self.add_stream_pattern(id, key);
             // The only stream of a list cannot be an option.
             if sources.len() > 1 {
                 let next = sources.get(nth + 1).map(|it| it.stream_id.as_bytes());
@@ -183,8 +194,9 @@ impl Suspects {
         }
     }
 
-    fn add_followed_stream(&mut self, id: &StreamId, key: Option<Uuid>) {
-        if id.as_bytes().ends_with(b"*") {
+    /// Adds `id` if it looks like a pattern.
+    fn add_stream_pattern(&mut self, id: &StreamId, key: Option<Uuid>) {
+        if is_pattern(id) {
             let refusal = Refusal::WildcardStream { stream_id: Quoted::new(id.as_bytes()) };
             self.streams.insert((id.clone(), key), refusal);
         }
@@ -237,6 +249,10 @@ impl Suspects {
             self.filters.push((filter, Refusal::TimeInSeconds { option, time_ms }));
         }
     }
+}
+
+fn is_pattern(id: &StreamId) -> bool {
+    id.as_bytes().ends_with(b"*")
 }
 
 /// Returns whether an event matches `filter`. If the filter has a time, the first match of some partition must also be

@@ -1,7 +1,11 @@
 //! Tests that a request either does what it appears to say, or is refused.
 
+use sierradb::note::{self, NoteStream};
+use sierradb::{Database, ExpectedVersion};
+use sierradb_io::{Io, os};
 use sierradb_protocol::Value;
 
+use crate::process::run_at;
 use crate::resp::{Client, Fields, get, text};
 use crate::wire::harness::{connected, connected_with};
 
@@ -84,6 +88,7 @@ fn a_wildcard_is_refused_unless_it_matches_literally() {
     for request in [
         "ESTREAMS 0 PREFIX order-*",
         "EERASURE FIND TAG course:*",
+        "EWRITE * KEY k CHECK STREAM order-* empty EVENT order-1 Checked",
         "ESUB order-*",
         "EREAD STREAMS order-*",
         "SUBSCRIBE es:stream:order-*",
@@ -96,9 +101,41 @@ fn a_wildcard_is_refused_unless_it_matches_literally() {
     let write = "EWRITE * KEY k CHECK TAG grade:A* NAME A* EVENT a*b* A* TAG grade:A*";
     client.store(write);
     client.fails(write, "WRONGVER");
+    client.store("EWRITE * KEY k CHECK STREAM a*b* 0 EVENT order-1 Checked");
     for read in ["EALL 0 TAG grade:A*", "EALL 0 NAME A* PREFIX a*b", "EREAD STREAMS a*b* KEY k"] {
         assert_eq!(client.call(read).list("events").len(), 1, "{read}");
     }
+}
+
+#[test]
+fn a_stored_group_with_a_wildcard_opens_and_can_be_repaired() {
+    let (mut server, mut client) = connected();
+    client.ok("EGROUP CREATE plain FROM 0");
+    client.store("EAPPEND order-1 Placed");
+    let create = "EGROUP CREATE old FROM 0 PREFIX order-* SINCE 1700000000";
+    server.restart_after(|dir| {
+        let io = Io::os();
+        let options = os::wait(Database::sizes_of(&io, dir)).unwrap().unwrap();
+        let options = sierradb::DatabaseOptions { min_free_bytes: 0, ..options };
+        let database = os::wait(Database::open_with(io.clone(), dir, options)).unwrap();
+        let created = serde_json::json!({
+            "request": Vec::from_iter(create.split(' ')),
+            "starts": vec![0; 32],
+            "database_id": database.identity(),
+        });
+        let content = ("created", created.to_string().into());
+        let note = note::new(&io, (0, NoteStream::Groups), content, ExpectedVersion::Any);
+        os::wait(database.append_events(note)).unwrap();
+        os::wait(database.close());
+    });
+    let mut client = server.resp3();
+    client.ok(create);
+    assert_eq!(client.call("EGROUP READ old w"), Value::Null);
+    let listed = run_at(server.addr(), "group list").exits(0);
+    listed.reports("PREFIX has no wildcards").reports("SINCE takes milliseconds");
+    client.ok("EGROUP SEEK old FROM 0");
+    client.ok("EGROUP SEEK old FROM 0 PREFIX order-");
+    assert_eq!(client.call("EGROUP READ old w").list("events").len(), 1);
 }
 
 #[test]

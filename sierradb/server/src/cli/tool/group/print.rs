@@ -109,7 +109,7 @@ pub(super) fn group_warnings(
         return Ok(());
     };
     let problem = messages::wildcard_warning(&String::from_utf8_lossy(option));
-    let line = format!("warning: group '{}': {problem}, in a new group", group.name);
+    let line = format!("warning: group '{}': {problem}, with EGROUP SEEK", group.name);
     writeln!(out, "{}", escape_controls(&line))
 }
 
