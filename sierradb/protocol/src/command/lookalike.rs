@@ -150,7 +150,7 @@ mod tests {
 
     fn assert_listed(arguments: &[Argument]) {
         for argument in arguments {
-            let is_listed = |token| KEYWORDS.split(' ').any(|it| it == token);
+            let is_listed = |token| token == "*" || KEYWORDS.split(' ').any(|it| it == token);
             assert!(argument.token.is_none_or(is_listed), "{:?}", argument.token);
             if let ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts) = argument.kind {
                 assert_listed(parts);

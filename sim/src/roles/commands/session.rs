@@ -1,7 +1,9 @@
 //! Models a connection's RESP version, open transaction and subscriber mode, to predict which requests the server runs.
 
 use bytes::Bytes;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Memory, table};
+use sierradb_protocol::command::{
+    AnyCommand, AppendEvent, Command, ERead, Memory, ReadSources, table,
+};
 use sierradb_protocol::{ErrorCode, Filter, Refusal, Value};
 use uuid::Uuid;
 
@@ -101,6 +103,16 @@ impl Transaction {
         self.commands.push(command.clone());
         Ok(())
     }
+}
+
+/// Returns whether `command` is an `EREAD STREAMS` that has taken an option of the command's other forms for a stream.
+/// No role creates a stream whose id is in capitals.
+fn lists_keyword_as_stream(command: &AnyCommand) -> bool {
+    let Some(Command::ERead(ERead { sources: ReadSources::Streams(list), .. })) = command.as_base()
+    else {
+        return false;
+    };
+    list.sources.iter().skip(1).any(|it| it.stream_id.as_bytes().iter().all(u8::is_ascii_uppercase))
 }
 
 impl Client<'_> {
@@ -233,10 +245,16 @@ impl Client<'_> {
             }
         }
         if self.session.is_subscriber() && !spec.runs_in_subscriber_mode() {
-            reply.require_refusal(&Refusal::SubscriberMode { command: spec.name })?;
+            let mut refusal = Refusal::SubscriberMode { command: spec.name };
+            if self.session.is_multi_refused && name == Some("EXEC") {
+                refusal = Refusal::DiscardedFor { cause: format!("ERR {refusal}") };
+            }
+            reply.require_refusal(&refusal)?;
             return Ok(true);
         }
-        if MISTAKES.iter().any(|it| pending.request == split_args(it)) {
+        if MISTAKES.iter().any(|it| pending.request == split_args(it))
+            || pending.command.as_ref().is_ok_and(lists_keyword_as_stream)
+        {
             let is_refused =
                 matches!(reply.value, Value::Error { code: ErrorCode::InvalidArg, .. })
                     || self.is_error_excused(pending, reply)?;
