@@ -402,6 +402,9 @@ impl Fleet {
                 let known = if self.has_one_seed() { 1 } else { founders };
                 let seed = |node| format!("'/dns4/n{node}/tcp/9191'");
                 let seeds: Vec<String> = (1..=known).map(seed).collect();
+                if machine.disk_changes.get() > 0 && self.spec.seed.is_multiple_of(2) {
+                    set("storage.allow_create", "false".to_owned());
+                }
                 set("node.count", founders.to_string());
                 set("node.index", index.to_string());
                 set("cluster.seeds", format!("[{}]", seeds.join(", ")));
