@@ -44,7 +44,7 @@ test("pages are accessible when the database is empty, in use, and down", async 
   await server.send("ERETAIN SET order- COUNT 1");
   await appendMany(server, 2, () => ["user", "Seen", "PAYLOAD", "secret"]);
   await server.send("EERASE STREAM user");
-  await server.send("ETRIM user BEFORE 1");
+  await server.send("ETRIM user BEFORE 1 FORCE");
   for (const path of ["retention", "stream?stream=user", "event?stream=user&version=0", "event?stream=user&version=1"]) await check(page, url + path);
 
   await server.kill();
