@@ -27,6 +27,9 @@ use crate::base::mutex::lock;
 /// How long a repeat is expected. redis-py gives up after about this time.
 pub(crate) const REPEAT_WINDOW: Duration = Duration::from_secs(60);
 
+/// How long appends whose stream has moved on are kept for a connection that is still logging in.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+
 /// The most event ids that are kept for ended connections. The oldest are forgotten first.
 const ABANDONED_IDS_MAX: usize = 1 << 17;
 
@@ -45,6 +48,8 @@ pub(crate) struct AbandonedAppends {
     /// The last time at which the client was known to be connected.
     pub(crate) open_at: Mono,
     pub(crate) ended_at: Mono,
+    /// Set once a later event was found in the stream. Only the connection that replaced this one may then take the ids.
+    pub(crate) is_superseded: AtomicBool,
 }
 
 /// What the oldest unanswered append of a connection meets when it is about to start.
@@ -143,6 +148,13 @@ impl LostReplies {
         }
         let mut tables = lock(&self.tables);
         tables.expire(now);
+        while let Some((_, appends)) = tables.first_abandoned(request)
+            && appends.is_superseded.load(Ordering::Acquire)
+            && now.since(appends.ended_at) > HANDSHAKE_TIME
+            && let Some(at) = tables.connections.iter().position(|it| Arc::ptr_eq(&it.1, appends))
+        {
+            tables.forget(at);
+        }
         self.has_abandoned.store(!tables.abandoned.is_empty(), Ordering::Release);
         tables.first_abandoned(request).cloned()
     }
@@ -152,14 +164,6 @@ impl LostReplies {
         let mut tables = lock(&self.tables);
         let ids = tables.abandoned.extract_if((request, 0)..=(request, u64::MAX), |_, _| true);
         ids.take(count).map(|(_, (event_id, _))| event_id).collect()
-    }
-
-    /// Forgets `appends`, so that equal requests count as new ones.
-    pub(crate) fn discard(&self, appends: &Arc<AbandonedAppends>) {
-        let mut tables = lock(&self.tables);
-        if let Some(at) = tables.connections.iter().position(|it| Arc::ptr_eq(&it.1, appends)) {
-            tables.forget(at);
-        }
     }
 }
 
@@ -193,7 +197,8 @@ mod tests {
 
     fn abandon(table: &LostReplies, request: Fingerprint, count: usize) {
         let ids = (0..count).map(|nth| (request, Uuid::from_u128(nth as u128))).collect();
-        table.abandon(AbandonedAppends { ids, open_at: Mono(0), ended_at: Mono(0) });
+        let is_superseded = AtomicBool::new(false);
+        table.abandon(AbandonedAppends { ids, open_at: Mono(0), ended_at: Mono(0), is_superseded });
     }
 
     #[test]

@@ -92,22 +92,22 @@ fn may_read_streams(user: &User, write: &MultiAppended) -> bool {
     streams.all(|id| user.may_access(Access::Read, id) || user.may_access(Access::Write, id))
 }
 
-/// Reads an event of `partition`, even if it is trimmed. The caller must not send its content to a client.
-pub(super) async fn read_stored_event(
+/// Looks for an event of `partition` among the trimmed ones, after [`Store::read_event_in`] has not found it. The caller
+/// must not reveal its content.
+pub(super) async fn read_trimmed_event(
     database: &Store,
     partition: PartitionId,
     event_id: Uuid,
 ) -> Result<Option<EventRecord>, ReadError> {
-    let visible = database.read_event_in(partition, event_id).await?;
-    if visible.is_some() || !database.may_have_trims() {
-        return Ok(visible);
+    if !database.may_have_trims() {
+        return Ok(None);
     }
     let is_local = match database.node() {
         Some(node) => !database.is_remote(partition) && node.may_serve_locally(partition).await,
         None => true,
     };
     if is_local {
-        // The first read has brought the replica up to date.
+        // The earlier read has brought the replica up to date.
         let bucket_id = partition.get() % database.bucket_count();
         let found = database.local().with_trimmed().read_event_in(bucket_id, event_id).await?;
         return Ok(found.filter(|event| event.partition_id == partition));
@@ -133,7 +133,10 @@ async fn find_write(
     meter: &mut ReplyBudget,
 ) -> Result<Option<StoredWrite>, Refusal> {
     let partition = database.partition_of_key(key);
-    let first = Box::pin(read_stored_event(database, partition, first_id)).await;
+    let first = match database.read_event_in(partition, first_id).await {
+        Ok(None) => Box::pin(read_trimmed_event(database, partition, first_id)).await,
+        visible => visible,
+    };
     let first = first.map_err(errors::read_refusal)?;
     let Some(first) = first.filter(|event| event.partition_key == key) else { return Ok(None) };
     let (transaction_id, first_partition_sequence) =

@@ -10,7 +10,7 @@ use sierradb_protocol::command::{AppendEvent, WriteEvent};
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
 
-use super::ewritten::read_stored_event;
+use super::ewritten::read_trimmed_event;
 use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::limits::EXPLAIN_TIMEOUT;
 use crate::serve::session::Reply;
@@ -55,13 +55,19 @@ impl SubmittedEvents {
 
     /// Builds the duplicate-id error, with details of the stored event if they are available.
     pub(crate) async fn duplicate_reply(self, event_id: Uuid, partition: PartitionId) -> Reply {
-        let read = Box::pin(read_stored_event(&self.shared.database, partition, event_id));
-        let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, read).await;
-        let stored = stored.and_then(|read| read.ok().flatten());
-        let stored = stored.filter(|event| self.user.may_access(Access::Read, &event.stream_id));
-        if stored.as_ref().is_some_and(EventRecord::is_erased) {
-            return Refusal::RemovedEvent { event_id, partition }.into();
-        }
+        let database = &self.shared.database;
+        // The content of an erased or trimmed event is not compared, so that this error confirms no guess of it.
+        let read = async {
+            Some(match database.read_event_in(partition, event_id).await.ok()? {
+                Some(event) => (event.is_erased(), event),
+                None => (true, read_trimmed_event(database, partition, event_id).await.ok()??),
+            })
+        };
+        let stored = self.shared.io.timeout(EXPLAIN_TIMEOUT, Box::pin(read)).await.flatten();
+        let stored = match stored.filter(|it| self.user.may_access(Access::Read, &it.1.stream_id)) {
+            Some((true, _)) => return Refusal::RemovedEvent { event_id, partition }.into(),
+            stored => stored.map(|(_, event)| event),
+        };
         let sent = self.events.iter().find(|it| it.event.event_id == Some(event_id));
         let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
         let first = stored.zip(sent).map(|(stored, sent)| {

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -76,6 +77,8 @@ pub(crate) struct RepeatTracker {
     spare: Vec<Uuid>,
     /// The abandoned appends that this connection is known to repeat.
     repeated: Option<Arc<AbandonedAppends>>,
+    /// The abandoned appends whose stream was last looked up.
+    checked: Option<Arc<AbandonedAppends>>,
     has_appended: bool,
     has_replied: bool,
     /// The last time at which the client was known to be connected.
@@ -105,6 +108,7 @@ impl RepeatTracker {
             starting: None,
             spare: Vec::new(),
             repeated: None,
+            checked: None,
             has_appended: false,
             has_replied: false,
             open_at: now,
@@ -164,13 +168,20 @@ impl RepeatTracker {
             return Admission::Refuse(Refusal::RepeatedElsewhere);
         }
         if let Some((first_id, appends)) = self.table().find(request, now) {
-            let is_known = self.repeated.as_ref().is_some_and(|it| Arc::ptr_eq(it, &appends))
-                || self.follows_timeout(&appends);
-            self.repeated = Some(Arc::clone(&appends));
-            if !is_known && let Some(check) = self.check_last(command, target, first_id, appends) {
-                return Admission::After(check);
+            let is_same = |known: &Option<_>| known.iter().any(|it| Arc::ptr_eq(it, &appends));
+            let is_last = !appends.is_superseded.load(Ordering::Acquire);
+            if is_same(&self.repeated)
+                || self.follows_timeout(&appends)
+                || (is_last && is_same(&self.checked))
+            {
+                self.repeated = Some(appends);
+                self.reuse_ids(request, count, command, target, slot);
+            } else if is_last {
+                self.checked = Some(Arc::clone(&appends));
+                if let Some(check) = self.check_last(command, target, first_id, appends) {
+                    return Admission::After(check);
+                }
             }
-            self.reuse_ids(request, count, command, target, slot);
         }
         (self.has_appended, self.starting) = (true, Some(request));
         ids.recorded = Some(std::mem::take(&mut self.spare));
@@ -252,7 +263,7 @@ impl RepeatTracker {
             && (open_at..=ended_at + RECONNECT_TIME).contains(&self.client.since)
     }
 
-    /// Returns work that discards `appends` if the stream has moved on, because an equal request may then be meant as a
+    /// Returns work that marks `appends` as superseded if the stream has moved on, because an equal request may then be meant as a
     /// new event, as in "switched on, off, and on again".
     fn check_last(
         &self,
@@ -278,7 +289,7 @@ impl RepeatTracker {
             let check = has_moved_on(&shared.database, partition, stream_id, first_id, &appends);
             // If the read fails, the append probably fails too, and its repeat needs the ids.
             if check.await == Ok(true) {
-                shared.clients.lost_replies.discard(&appends);
+                appends.is_superseded.store(true, Ordering::Release);
             }
         }))
     }
@@ -309,7 +320,8 @@ impl Drop for RepeatTracker {
         if self.has_unanswered() {
             let ids = self.unanswered.iter().map(|it| (it.request, it.event_id)).collect();
             let (open_at, ended_at) = (self.open_at, self.shared.io.clock().now());
-            self.table().abandon(AbandonedAppends { ids, open_at, ended_at });
+            let is_superseded = AtomicBool::new(false);
+            self.table().abandon(AbandonedAppends { ids, open_at, ended_at, is_superseded });
         }
         self.unregister();
     }

@@ -235,7 +235,8 @@ fn an_id_cannot_be_reused_once_the_content_of_its_event_is_gone() {
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
         for write in &writes {
-            client.fails(&format!("{write} PAYLOAD new"), "DUPEVENT");
+            let error = client.refused(&format!("{write} PAYLOAD new"));
+            assert!(error.contains("by an event that was erased or trimmed"), "{error}");
         }
     }
 }
