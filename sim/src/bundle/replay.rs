@@ -251,7 +251,7 @@ fn write_command(events: &[SeenEvent]) -> Option<AnyCommand> {
 
 fn trim_command(last: &SeenEvent) -> Option<AnyCommand> {
     let trim = ETrim::before(StreamId::from_bytes(last.stream.clone()).ok()?, last.version + 1);
-    Some(AnyCommand::ETrim(trim.partition_key(Uuid::from_u128(last.partition_key))))
+    Some(AnyCommand::ETrim(trim.force().partition_key(Uuid::from_u128(last.partition_key))))
 }
 
 /// Describes what the original server had or went through, and the replay lacks.

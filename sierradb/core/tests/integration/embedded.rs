@@ -5,7 +5,7 @@ use sierradb::limits::MAX_TIMESTAMP_NS;
 use sierradb::{
     AppendError, Arrival, CurrentVersion, Database, DatabaseOptions, DefaultKey, Direction,
     EventData, EventDraft, EventName, ExpectedVersion, Extension, IdOrigin, InvalidTransaction,
-    NewEvent, ReadRange, StreamId, Transaction,
+    KeyRule, NewEvent, ReadError, ReadRange, StreamId, Transaction,
 };
 use uuid::Uuid;
 
@@ -44,6 +44,62 @@ fn user() -> StreamId {
 
 fn payloads(db: &Database, stream: &StreamId) -> Vec<bytes::Bytes> {
     wait(db.load_stream(stream)).unwrap().into_iter().map(|event| event.payload).collect()
+}
+
+fn open_with_rule(dir: &std::path::Path, rule: KeyRule, count: u16) -> Database {
+    let options = DatabaseOptions { partition_count: count, bucket_count: 1, ..small() };
+    let (io, path, copy) = (sierradb_io::Io::os(), dir.to_owned(), options.clone());
+    wait(async move { Database::create_with_key_rule(&io, &path, copy, rule).await }).unwrap();
+    options.open(dir).unwrap()
+}
+
+#[test]
+fn append_load_and_follow_use_the_key_rule_unless_the_stream_has_its_whole_name_key() {
+    for (rule, partitions) in [(KeyRule::Braces, 32), (KeyRule::Single, 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let db = open_with_rule(dir.path(), rule, partitions);
+        wait(db.begin_append(one("old-{7}", ExpectedVersion::Any, b"first"))).unwrap();
+        for (name, key, count) in
+            [("new-{7}", rule.key_of(b"new-{7}"), 1), ("old-{7}", key_of("old-{7}"), 2)]
+        {
+            let stream = StreamId::new(name).unwrap();
+            let stored = wait(db.append(&stream, EventData::new("E", "x"))).unwrap();
+            assert_eq!((stored.partition_key, payloads(&db, &stream).len()), (key, count));
+            let mut follower = db.follow_stream(stream, key_of(name), 0);
+            assert_eq!(wait(follower.next()).unwrap().partition_key, key);
+        }
+    }
+}
+
+#[test]
+fn a_stream_id_that_exists_under_both_keys_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = open_with_rule(dir.path(), KeyRule::Braces, 32);
+    let stream = StreamId::new("old-{7}").unwrap();
+    wait(db.append(&stream, EventData::new("E", "x"))).unwrap();
+    wait(db.append_events(one("old-{7}", ExpectedVersion::Empty, b"y"))).unwrap();
+    assert!(matches!(wait(db.load_stream(&stream)), Err(ReadError::TwoStreams { .. })));
+}
+
+#[test]
+fn the_key_rule_single_refuses_a_new_stream_with_another_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = open_with_rule(dir.path(), KeyRule::Single, 1);
+    let stored = wait(db.append_events(one("s", ExpectedVersion::Any, b"x")));
+    assert!(matches!(stored, Err(AppendError::KeyMismatch { .. })));
+}
+
+#[test]
+fn a_retry_finds_generated_ids_that_are_still_in_flight() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = small().open(dir.path()).unwrap();
+    for _ in 0..20 {
+        let given = one("s", ExpectedVersion::Any, b"x");
+        let draft = EventDraft { id_origin: IdOrigin::Assigned, ..given.events()[0].clone() };
+        let generated = Transaction::from_drafts(key_of("s"), key_of("s"), vec![draft]).unwrap();
+        let (first, retry) = (db.begin_append(generated), db.begin_append(given));
+        assert_eq!((wait(first).unwrap().duplicate, wait(retry).unwrap().duplicate), (false, true));
+    }
 }
 
 #[test]

@@ -203,7 +203,7 @@ fn compacted_segment_is_readable_after_erasing_events_deleting_its_index_and_cor
 }
 
 #[test]
-fn retry_of_an_erased_append_does_not_reveal_whether_the_payload_matches() {
+fn the_id_of_an_erased_append_is_refused_whatever_the_payload() {
     simulated(1, async |mut world| {
         world.append(single(0, b"1984-02-29")).await;
         assert!(world.events[0].record.extensions.is_empty(), "a reader sees no salt");
@@ -212,9 +212,28 @@ fn retry_of_an_erased_append_does_not_reveal_whether_the_payload_matches() {
         world.remove(Removal::Erase, |_| true).await;
         for _ in 0..2 {
             for payload in [b"1984-02-29", b"1990-01-01"] {
-                assert!(world.db.append_events(single(0, payload)).await.unwrap().duplicate);
+                let reused = world.db.append_events(single(0, payload)).await;
+                assert!(matches!(reused, Err(AppendError::Duplicate { .. })));
             }
             world.check_all().await;
+        }
+    });
+}
+
+#[test]
+fn a_follower_reports_trimmed_events_and_continues_after_them() {
+    simulated(1, async |mut world| {
+        for id in 0..3 {
+            world.append(single(id, b"x")).await;
+        }
+        world.remove(Removal::Trim, |_| true).await;
+        let passed = Err(ReadError::PassedTrimmed { partition_id: PARTITION.get(), count: 3 });
+        let followers =
+            [world.db.follow_stream(stream(0), Uuid::nil(), 0), world.db.follow_all(|_| 0)];
+        for (mut follower, id) in followers.into_iter().zip(3..) {
+            assert_eq!(follower.next().await, passed);
+            world.append(single(id, b"x")).await;
+            assert_eq!(follower.next().await.unwrap().stream_version, 3);
         }
     });
 }

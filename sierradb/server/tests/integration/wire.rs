@@ -46,6 +46,7 @@ mod pubsub;
 mod pull;
 mod read;
 mod removal;
+mod repeats;
 mod retention;
 mod retention_time;
 #[cfg(target_os = "linux")]

@@ -264,7 +264,7 @@ impl Client<'_> {
             (_, "end" | "error") => (kind, subscription.received),
             (Some(count), _) => ("subscribe", count),
             (None, "ahead") if !subscription.has_sent_ahead => (kind, subscription.received),
-            (None, "trimmed") if has_events && world.has_removals => (kind, subscription.received),
+            (None, "trimmed") if world.has_removals => (kind, subscription.received),
             (None, _) if has_events => ("event", subscription.received),
             (None, _) => ("message", subscription.received),
         };

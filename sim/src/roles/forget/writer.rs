@@ -30,7 +30,8 @@ pub(super) const NEIGHBOUR_BYTES: usize = 40;
 pub(super) struct Write {
     op: OpId,
     request: Vec<Bytes>,
-    /// If set, the write is conditional: it may succeed only if this earlier event's unique tag is no longer visible.
+    /// If set, the write is conditional: it may succeed only if this earlier event's unique tag is erased or
+    /// permanently trimmed.
     tag_owner: Option<SeenEvent>,
 }
 
@@ -170,6 +171,15 @@ impl Client<'_> {
         Ok(())
     }
 
+    /// Whether one of the write's events may be stored without its content, so that a retry cannot be compared.
+    fn may_lack_content(&self, write: &Write, floors: &RemovalCounts) -> bool {
+        let (ledger, disk_log) = (self.world.ledger.borrow(), self.world.disk_log.borrow());
+        let (submission, window) =
+            (&ledger.op(write.op).submission, disk_log.removals.window_since(floors));
+        let mut stored = submission.events.iter().filter_map(|it| disk_log.events().get(&it.id));
+        stored.any(|it| window.allows(it.position(), |it| it.is_final || it.is_erased))
+    }
+
     fn check_write(
         &self,
         write: &Write,
@@ -182,13 +192,14 @@ impl Client<'_> {
         let (may_be_free, may_be_taken) = rival.map_or((true, false), |at| {
             let disk_log = world.disk_log.borrow();
             let window = disk_log.removals.window_since(floors);
-            let may_be_free = window.may_hide(at) || window.may_be_erased(at);
-            (may_be_free, window.allows(at, |it| !it.is_erased && !it.is_trimmed()))
+            let may_be_free = window.allows(at, |it| it.is_final || it.is_erased);
+            (may_be_free, window.allows(at, |it| !it.is_erased))
         });
         let detail = || format!("submission {} with the rival {rival:?} got {reply:?}", write.op);
         if let Value::Error { code, text } = reply {
             let is_taken = *code == ErrorCode::WrongVer && may_be_taken;
-            let failure = if is_taken {
+            let is_removed = *code == ErrorCode::DupEvent && self.may_lack_content(write, floors);
+            let failure = if is_taken || is_removed {
                 Some(AppendFailure::Busy)
             } else {
                 replies::classify_error(*code, text)

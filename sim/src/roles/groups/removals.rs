@@ -105,7 +105,7 @@ impl History {
             12 => {
                 let end = self.owed.iter().find(|it| it.1 == stream).map_or(1, |it| it.2 + 1);
                 self.owed.retain(|it| it.1 != stream || it.2 >= end);
-                format!("ETRIM {stream} BEFORE {end}")
+                format!("ETRIM {stream} BEFORE {end} FORCE")
             }
             _ => {
                 let verbs = ["ACK", "ACK", "ACK", "ACK", "PARK", "PARK", "FAIL", "RELEASE", ""];

@@ -223,11 +223,16 @@ fn dump_and_import_preserve_the_contents_of_a_random_database() {
         for (request, ids) in writes.iter().filter(|(_, ids)| {
             ids.iter().all(|id| dumped.contains(&format!("\"event_id\":\"{id}")))
         }) {
-            assert_eq!(
-                get(&send(&mut client, request), "repeated"),
-                Value::Boolean(true),
-                "{ids:?}"
-            );
+            let is_erased = |id: &String| {
+                let mut lines = dumped.lines().filter(|line| line.contains("\"erased\":true"));
+                lines.any(|line| line.contains(id.as_str()))
+            };
+            if ids.iter().any(is_erased) {
+                client.fails(request, "DUPEVENT");
+            } else {
+                let repeated = get(&send(&mut client, request), "repeated");
+                assert_eq!(repeated, Value::Boolean(true), "{ids:?}");
+            }
         }
         Ok(())
     });
