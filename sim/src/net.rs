@@ -57,7 +57,13 @@ impl TurmoilNet {
     }
 
     fn wrap(&self, stream: TcpStream) -> io::Result<TurmoilStream> {
-        let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
+        let (mut local, peer) = (stream.local_addr()?, stream.peer_addr()?);
+        // Simulated clients are also operators, so a server sees them on its own machine, as through an SSH tunnel. Other
+        // servers stay on other machines, and so need a login or the secret to join.
+        let is_client = || turmoil::reverse_lookup(peer.ip()).is_some_and(|it| it.starts_with('c'));
+        if local.port() == PORT && is_client() {
+            local.set_ip(peer.ip());
+        }
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
         let rng = Prng::new(self.seed ^ (number << 20) ^ 0x736f_636b);
         // Do not split writes: each becomes a message, and turmoil scans all queued messages on every send.

@@ -66,6 +66,14 @@ pub enum Refusal {
     AfterRefusedMulti,
     #[error("User {user} has no permissions to run the '{command}' command")]
     CommandDenied { user: String, command: String },
+    #[error(
+        "the '{command}' command needs a login from another machine: set auth.password and log in, or send it from the server's machine (docker exec in a container). To allow it for everyone, send ACL SETUSER default nopass +@admin there"
+    )]
+    AdminNeedsLogin { command: String },
+    #[error(
+        "this database needs a login, but this server has no password, so it serves only its own machine: set auth.password and restart it, or send ACL SETUSER default >PASSWORD from that machine"
+    )]
+    LocalOnly,
     #[error("User {user} has no permissions to {access} the stream {stream_id}")]
     StreamDenied { user: String, access: &'static str, stream_id: Quoted },
     #[error(
@@ -437,6 +445,8 @@ impl Refusal {
                 ErrorCode::ExecAbort
             }
             Self::CommandDenied { .. }
+            | Self::AdminNeedsLogin { .. }
+            | Self::LocalOnly
             | Self::StreamDenied { .. }
             | Self::StreamsDenied { .. }
             | Self::EraseDenied { .. }

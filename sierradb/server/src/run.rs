@@ -127,7 +127,7 @@ impl Server {
             Err(error) => return Err(process_usage::explain_fd_limit(&config, error)),
         };
         let openness = Config::no_password_warning(config.password.as_deref(), address);
-        if let Some(warning) = openness.filter(|_| is_open(&config)) {
+        if let Some(warning) = openness.filter(|_| is_open(&config) && !users.is_local_only()) {
             tracing::warn!(target: "sierradb", "{warning}");
         }
         if address.ip().is_loopback() && !config.chosen.contains("network.client_address") {

@@ -24,7 +24,7 @@ use crate::workload::context::RunContext;
 const FIRST_KEY: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
 /// The number of flags that one database can enable with a note. The two key rules exclude each other.
-const MAX_FLAG_NOTES: u64 = 9;
+const MAX_FLAG_NOTES: usize = 10;
 
 /// The names of feature flags.
 pub type Flags = BTreeSet<String>;
@@ -46,7 +46,8 @@ impl Notes {
             (b"ticks", b"tick" | b"barrier") => true,
             (
                 b"features",
-                b"enabled-order"
+                b"enabled-notes"
+                | b"enabled-order"
                 | b"enabled-brace-keys"
                 | b"enabled-single-key"
                 | b"enabled-groups"
@@ -56,7 +57,8 @@ impl Notes {
                 | b"enabled-users"
                 | b"enabled-redaction"
                 | b"enabled-trim",
-            ) => bucket == 0 && note.version < MAX_FLAG_NOTES,
+            ) => bucket == 0 && self.count_flag_notes() < MAX_FLAG_NOTES,
+            (b"features", b"login-required" | b"login-optional") => bucket == 0,
             (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
             (b"groups", b"created" | b"updated" | b"deleted") => bucket == 0,
             (b"progress", b"progress") | (b"removals", _) => true,
@@ -81,6 +83,10 @@ impl Notes {
         require(is_valid, "notes", "invalid", || format!("bucket {bucket} has {note:?}"))?;
         self.by_id.insert(note.id, note.clone());
         self.progress.check_next(note)
+    }
+
+    fn count_flag_notes(&self) -> usize {
+        self.iter().filter(|it| it.name.starts_with(b"enabled-")).count()
     }
 
     /// Forgets the rolled-back event `id` if it is an internal log record. It must have been the last event of its log.
@@ -152,11 +158,13 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
         let may_have_flags =
             machine.launch.get() != StartMode::Single && fleet.spec.roles.iter().any(sends_ordered);
         let may_share = may_share_users(&fleet.spec, machine);
+        // A restore that finds later users leaves `users.new`, so its cluster begins like a new one.
+        let may_have_restored_users = ctx.era() > 0 && may_share;
         let is_needed = |flag: &String| match flag.as_str() {
             "single-key" => fleet.spec.has_single_key(),
             "brace-keys" => fleet.spec.has_brace_keys(),
             "order" | "groups" | "group-settings" | "redaction" | "trim"
-                if is_new_cluster(&fleet.spec, machine) =>
+                if is_new_cluster(&fleet.spec, machine) || may_have_restored_users =>
             {
                 true
             }
@@ -168,6 +176,7 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
             "notes" => {
                 may_have_flags
                     || may_share
+                    || fleet.spec.settings.login.is_some()
                     || fleet.spec.has_zones()
                     || fleet.spec.has_compression()
                     || fleet.spec.has_removals()

@@ -36,6 +36,7 @@
 //! # Ok(()) }
 //! ```
 
+mod access;
 mod catalog;
 mod check;
 mod copy;
@@ -68,6 +69,7 @@ mod staging;
 mod target;
 mod trims;
 
+pub use access::{AccessFile, AccessFiles, AccessNotes};
 pub use check::{Inspection, check, inspect, inspect_at};
 pub use copy::Pace;
 pub use error::BackupError;

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use sierradb_io::{Fut, Io, mutant};
 use sierradb_protocol::{KeyRule, PartitionId, Position};
 
+use super::access::{self, AccessFiles, AccessNotes};
 use super::copy::{CopyEnd, LogWriter};
 use super::erasure::Tombstones;
 use super::error::BackupError;
@@ -25,7 +26,6 @@ use super::trims::TrimReplay;
 use crate::base::error::OpenError;
 use crate::base::features::{Feature, Features};
 use crate::base::limits::{RESTORE_REPORT_INTERVAL, RESTORE_SEALS};
-use crate::base::note::NoteStream;
 use crate::base::options::{DatabaseOptions, Preallocate};
 use crate::bucket::state::Bucket;
 use crate::directory::data_dir::bucket_dir;
@@ -38,10 +38,6 @@ use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
 use crate::store::database::Database;
-use crate::{Direction, EventRecord, ReadRange};
-
-/// [`Restored::user_notes`] omits the notes before this many.
-const MAX_USER_NOTES: usize = 1_024;
 
 /// Options that select the snapshot to restore and how corruption is handled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -75,11 +71,8 @@ pub struct Restored {
     /// The rule by which the restored database derives partition keys from stream ids. The server must be configured
     /// with the same rule.
     pub key_rule: KeyRule,
-    /// Whether the database stores its users in its log, so that they were restored too.
-    pub has_users: bool,
-    /// The last notes with the users, newest first, which only the server can interpret. Empty if they are unreadable.
-    #[doc(hidden)]
-    pub user_notes: Vec<EventRecord>,
+    /// The notes about users and logins up to the end of the backup, which only the server can interpret.
+    pub access: AccessNotes,
     /// When the backup last read its source, in ms since 1970. Erasures after that time must be repeated.
     pub erasures_until_ms: u64,
     /// Whether corruption may have hidden erasures that the backup had not applied yet. If so, erasures from before
@@ -102,6 +95,7 @@ struct Selection {
     moment: Moment,
     /// The trims of each log, if the search for a [`RestorePoint`] has replayed them.
     trims: Option<Vec<TrimReplay>>,
+    access_files: AccessFiles,
 }
 
 /// Changes and checks the frames of one log before a restore writes them.
@@ -137,8 +131,7 @@ impl Restored {
             trimmed_later: 0,
             missing_events: 0,
             key_rule,
-            has_users: features.contains(Feature::Users),
-            user_notes: Vec::new(),
+            access: AccessNotes::default(),
             // A snapshot's time stays in the future after a clock was ahead, but the closed time does not.
             erasures_until_ms: closed
                 .map(|it| it.wall_ms)
@@ -165,10 +158,10 @@ pub async fn restore_from(
     options: RestoreOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
-    restore_split(io, from, dir, options, None, on_report).await
+    restore_split(io, from, dir, options, None, |_| Vec::new(), on_report).await
 }
 
-/// Implements [`restore_from`]. Only the server can pass a `split`, which changes the bucket count.
+/// Implements [`restore_from`]. Only the server can pass a `split`, which changes the bucket count, and `access_files`.
 ///
 /// # Errors
 /// As [`restore_from`].
@@ -178,6 +171,7 @@ pub fn restore_split<'a>(
     dir: &'a Path,
     options: RestoreOptions,
     split: Option<Split<'a>>,
+    access_files: AccessFiles,
     on_report: OnReport<'a>,
 ) -> Fut<'a, Result<Restored, BackupError>> {
     // The future is boxed, so that other crates do not compile it again.
@@ -214,7 +208,7 @@ pub fn restore_split<'a>(
             if let Some(objects) = mirror.objects.as_ref().filter(|_| reads_twice) {
                 objects.open_spool(dir).await;
             }
-            let mut selection = Selection { moment, trims: None };
+            let mut selection = Selection { moment, trims: None, access_files };
             let (mut may_miss_events, mut last_event) = (false, None);
             if let Some(point) = options.at {
                 let found = find_point(&mirror, &selection.moment, point, on_report).await;
@@ -224,7 +218,8 @@ pub fn restore_split<'a>(
                     }
                 }
                 let found = found?;
-                selection = Selection { moment: found.moment, trims: Some(found.trims) };
+                selection =
+                    Selection { moment: found.moment, trims: Some(found.trims), access_files };
                 (may_miss_events, last_event) = (!found.is_proven, found.last_event);
             }
             let restored = match is_committed {
@@ -245,7 +240,7 @@ pub fn restore_split<'a>(
 async fn build_database(
     io: &Io,
     mirror: &Mirror<'_>,
-    Selection { moment, trims: searched }: Selection,
+    Selection { moment, trims: searched, access_files }: Selection,
     target: &Path,
     sizes: &DatabaseOptions,
     options: RestoreOptions,
@@ -313,6 +308,7 @@ async fn build_database(
         };
         store_state(io, dir, &end, &manifest).await?;
     }
+    let later_access = AccessNotes::after(mirror, &moment).await?;
     mirror.objects.iter().for_each(|it| it.close_spool());
     if searched.is_none() {
         mirror.require_unpruned(&moment).await?;
@@ -344,7 +340,7 @@ async fn build_database(
     }
     let (events, fork) = (count_events(&database), fork_record(&database, &moment));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
-    let user_notes = read_user_notes(&database).await.unwrap_or_default();
+    let access = later_access.with_restored(&database).await;
     let mut hidden = (0..database.bucket_count()).filter_map(|it| database.hidden_partition(it));
     let has_notes = hidden.any(|it| database.store.feed.watermark(it) > 0);
     database.close().await;
@@ -366,6 +362,7 @@ async fn build_database(
         let cause = format!("{missing_events} events were copied but cannot be read back");
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
+    access::write_files(io, target, access_files(&access)).await?;
     staging.commit(&manifest, &fork, &moment.events).await?;
     let complete = Restored::without_loss(mirror, moment, key_rule, features);
     Ok(Restored {
@@ -374,7 +371,7 @@ async fn build_database(
         trimmed_later,
         missing_events,
         may_miss_erasures,
-        user_notes,
+        access,
         ..complete
     })
 }
@@ -459,13 +456,14 @@ async fn finish_committed(
     io: &Io,
     dir: &Path,
     mirror: &Mirror<'_>,
-    Selection { moment, trims }: Selection,
+    Selection { moment, trims, .. }: Selection,
     sizes: &DatabaseOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
     let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
     let fork = fork.ok_or_else(not_empty)?;
+    let later_access = AccessNotes::after(mirror, &moment).await?;
     let database = match open_db(io, dir, sizes).await {
         Err(OpenError::Fixed { .. }) => return Err(not_empty()),
         database => database?,
@@ -479,7 +477,7 @@ async fn finish_committed(
         fork_record(&database, &moment) == fork && events.as_ref() == Some(&moment.events);
     let mut restored =
         Restored::without_loss(mirror, moment, database.key_rule(), database.features());
-    restored.user_notes = read_user_notes(&database).await.unwrap_or_default();
+    restored.access = later_access.with_restored(&database).await;
     database.close().await;
     if !is_same {
         return Err(not_empty());
@@ -490,12 +488,6 @@ async fn finish_committed(
     (restored.may_miss_erasures, restored.trimmed_later) = summarize_removals(&removals);
     staging::finish(io, dir).await;
     Ok(restored)
-}
-
-async fn read_user_notes(database: &Database) -> Option<Vec<EventRecord>> {
-    let range = ReadRange { direction: Direction::Backward, ..ReadRange::from(0, MAX_USER_NOTES) };
-    let (partition, stream) = (database.hidden_partition(0)?, NoteStream::Users.id());
-    Some(database.with_notes().read_stream(partition, &stream, range).await.ok()?.events)
 }
 
 async fn open_db(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Database, OpenError> {

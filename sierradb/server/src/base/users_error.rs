@@ -28,6 +28,10 @@ pub enum UsersError {
         "this server used to restrict clients without a login, but neither {path} nor auth.users defines the default user any more, so anyone would get full access. Restore the users, or set auth.password. To open the server on purpose, add this line to that file: user default on nopass ~* +@all", path = path.display()
     )]
     Vanished { path: PathBuf },
+    #[error(
+        "this database needs a login, but neither auth.password (SIERRA_AUTH_PASSWORD) nor tls.client_ca_file is set, so anyone could read its events. Set the one that it had, or define the default user in {path} or auth.users. To open the server on purpose, add this line to that file: user default on nopass ~* +@all", path = path.display()
+    )]
+    LoginForgotten { path: PathBuf },
     #[error("{path} is missing: restore it, or send ACL SAVE to write the users of this server into it", path = path.display())]
     Missing { path: PathBuf },
     #[error("another process is changing {path}; retry", path = path.display())]

@@ -13,6 +13,7 @@ use sierradb_protocol::{Syntax, quote_word};
 
 use crate::cli::flags::RecoverArgs;
 use crate::cli::output::{EXIT_OK, EXIT_REPORT_ONLY, fail, stderr, stdout};
+use crate::services::users::take_newest_users;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -51,6 +52,10 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
             return Err(error);
         }
     };
+    if let Err(error) = take_newest_users(io, Path::new(dir), &others).await {
+        recovery.close().await;
+        return fail(error);
+    }
     let identity = match recovery.run(&integrity, &mut progress_printer(io, "copying")).await {
         Ok(identity) => identity,
         Err(error) => return fail(format!("{error}; run the same command again")),
@@ -66,8 +71,8 @@ pub async fn run_recover(io: &Io, args: &RecoverArgs) -> std::io::Result<u8> {
     )?;
     writeln!(
         out,
-        "Recent changes of users, erasures and trims can be lost like appends, so a deleted user may be back. Check ACL LIST, \
-         and repeat those changes before clients connect."
+        "It has the newest users of the given directories. Changes of users, erasures and trims that only the lost nodes had \
+         are lost like appends, so repeat recent ones before clients connect."
     )?;
     for bucket in to_repair {
         writeln!(

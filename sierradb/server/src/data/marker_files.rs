@@ -1,8 +1,9 @@
-//! The marker files `users.required` and `users.new` in the data directory. The server checks only whether they exist,
+//! The marker files `users.*` in the data directory. The server checks only whether they exist,
 //! and ignores their content.
 
 use std::path::Path;
 
+use sierradb::backup::AccessFile;
 use sierradb::{Database, Feature};
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use sierradb_protocol::PartitionId;
@@ -23,14 +24,38 @@ pub(crate) const USERS_REQUIRED: MarkerFile = MarkerFile {
     text: "This server requires a login. While this file exists, the server refuses to start if losing its users would give everyone access.\n",
 };
 
-/// Marks a new database that will automatically store its users in the log, as after `ACL SHARE`, but has not done so
-/// yet.
+/// Like [`USERS_REQUIRED`], for a server that `auth.password` or client certificates protect. It is a separate file,
+/// because these settings do not make up for lost users.
+pub(crate) const USERS_LOGIN: MarkerFile = MarkerFile {
+    name: "users.login",
+    text: "This server has had a password or has required client certificates. While this file exists, it refuses to start without them, unless its users define the default user.\n",
+};
+
+/// Marks a directory that was restored from a database that needs a login, until its server has one.
+pub(crate) const USERS_CLOSED: MarkerFile = MarkerFile {
+    name: "users.closed",
+    text: "This database was restored from one that needs a login. Until it has one, it refuses clients on other machines.\n",
+};
+
+/// Marks a recovered directory, whose log can have newer users than its users file.
+pub(crate) const USERS_RECOVERED: MarkerFile = MarkerFile {
+    name: "users.recovered",
+    text: "This database was recovered. Its server will compare users.acl with the users in its log.\n",
+};
+
+/// Marks a new or restored database that will automatically store its users in the log, as after `ACL SHARE`, but has
+/// not done so yet.
 pub(crate) const USERS_NEW: MarkerFile = MarkerFile {
     name: "users.new",
     text: "This database will store its users in its log. Delete this file while the server is stopped to prevent that.\n",
 };
 
 impl MarkerFile {
+    /// Describes the marker for a restore, which creates or removes it.
+    pub(crate) fn as_file(&self, is_set: bool) -> AccessFile {
+        AccessFile { name: self.name, text: is_set.then(|| self.text.to_owned()) }
+    }
+
     pub(crate) async fn exists(&self, io: &Io, dir: &Path) -> Result<bool, DiskError> {
         match io.disk().open(&dir.join(self.name), OpenOptions::READ).await {
             Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),

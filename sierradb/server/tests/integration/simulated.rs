@@ -4,6 +4,7 @@ mod admission;
 mod cluster;
 mod groups;
 mod lagging;
+mod logins;
 mod machines;
 mod net;
 mod nodes;

@@ -240,6 +240,11 @@ impl AuthSettings {
         self.fixed.get("default").or_else(|| stored.get("default"))
     }
 
+    /// Returns whether the users file or `auth.users` has a line for the `default` user.
+    pub fn defines_default(&self, stored: &UsersFile) -> bool {
+        self.default_line(stored).is_some()
+    }
+
     /// Returns whether the users file or `auth.users` restricts the `default` user. If so, the data directory has the
     /// file `users.required`.
     pub fn is_restricted(&self, stored: &UsersFile) -> bool {
@@ -273,8 +278,7 @@ impl AuthSettings {
             }
             (None, _) => known.clone(),
         };
-        let may_open = *change == AclChange::Load && stored.users().next().is_some();
-        if self.has_lost_default(known, &stored) && !may_open {
+        if self.has_lost_default(known, &stored) {
             return Err(LOST_DEFAULT.to_owned());
         }
         let count = stored.lines.len();
@@ -309,6 +313,11 @@ impl AuthSettings {
         }
         match stored.lines.iter_mut().find(|line| line.name() == Some(name)) {
             Some(line) => *line = Line::for_user(name, user),
+            // Only `nopass` stores a line for the built-in user with all of its permissions.
+            None if name == "default"
+                && user.is_passwordless()
+                && user.is_unlimited()
+                && !has("nopass") => {}
             None => stored.lines.push(Line::for_user(name, user)),
         }
         Ok(())

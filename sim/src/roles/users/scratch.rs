@@ -26,6 +26,8 @@ use crate::workload::context::sleep_ms;
 
 const SETTINGS: &str = "bucket.count = 1\npartition.count = 4\nsegment.size_bytes = 131072\nstorage.min_free_bytes = 0\n";
 
+const FORGOTTEN_PASSWORD: &str = "this database needs a login";
+
 const SHARED_FILE: &str = "/shared/users.acl";
 
 /// How long a server waits for the lock of a shared users file.
@@ -39,7 +41,7 @@ fn boot(env: &ActorEnv) -> Io {
 }
 
 /// Checks that a server refuses to start with a member's `auth` settings, its `users.required` marker, and a broken
-/// copy of its users file.
+/// copy of its users file. If that file is valid, the server's `auth.password` is left out instead.
 pub(super) async fn test_invalid_file(
     admin: &Admin<'_>,
     rng: &mut Prng,
@@ -49,19 +51,36 @@ pub(super) async fn test_invalid_file(
     let member = &env.fleet().machine(machine).host;
     let known = env.ctx.acl.stored_file(&env.ctx, machine).ok_or(StepError::Interrupted)?;
     let marker = member.current_image(marker_path());
+    let login_path = format!("{DIR}/users.login");
+    let login_marker = member.current_image(&login_path);
     let file = edits::corrupt_users_file(rng, setup, member.current_image(&setup.path).as_deref());
     let expected = match setup.load_file(file.as_deref()) {
         Err(part) => part,
         Ok(stored) if marker.is_some() && setup.has_lost_default(&known, &stored) => {
             "this server used to restrict clients without a login".to_owned()
         }
+        Ok(stored)
+            if setup.password.is_some() && marker.is_none() && !setup.defines_default(&stored) =>
+        {
+            FORGOTTEN_PASSWORD.to_owned()
+        }
         Ok(_) => return Ok(()),
     };
-    let settings = env.spec().settings.extra.iter().filter(|(key, _)| key.starts_with("auth."));
+    // A disk error can keep the marker from being written.
+    let may_lack_marker =
+        !env.fleet().machine(machine).is_serving() || !member.fault_counts().is_empty();
+    if expected == FORGOTTEN_PASSWORD && login_marker.is_none() && may_lack_marker {
+        return Err(StepError::Interrupted);
+    }
+    let is_set = |key: &str| key != "auth.password" || expected != FORGOTTEN_PASSWORD;
+    let settings = env.spec().settings.extra.iter();
+    let settings = settings.filter(|(key, _)| key.starts_with("auth.") && is_set(key));
     let auth: String = settings.map(|(key, value)| format!("{key} = {value}\n")).collect();
     let config = load_config(&format!("{SETTINGS}{auth}"))?;
     let io = boot(env);
-    for (path, bytes) in [(marker_path(), marker), (setup.path.clone(), file)] {
+    for (path, bytes) in
+        [(marker_path(), marker), (login_path, login_marker), (setup.path.clone(), file)]
+    {
         bytes.iter().for_each(|bytes| env.host.put_file(&path, bytes));
     }
     let started = env.host.until_crash(Server::start(io, config)).await;
@@ -116,8 +135,7 @@ async fn check_same_id(rng: &mut Prng, client: &mut Client) -> StepResult {
     Ok(())
 }
 
-/// Checks that, as in Redis, `ACL LOAD` allows access without a login if the users file defines other users but not
-/// `default`.
+/// Checks that `ACL LOAD` refuses a users file that defines other users, but has lost the restricted `default`.
 async fn check_implicit_default(env: &ActorEnv, io: &Io, client: &mut Client) -> StepResult {
     client.request("AUTH default any").await?;
     client.request("ACL SETUSER default off").await?;
@@ -125,8 +143,8 @@ async fn check_implicit_default(env: &ActorEnv, io: &Io, client: &mut Client) ->
     let loaded = client.request("ACL LOAD").await?;
     let pong = Client::connect(io).await?.request("PING").await?;
     let marker = env.host.durable_image(marker_path());
-    let is_open = loaded == ok() && text(&pong) == "PONG" && marker.is_none();
-    Ok(require(is_open, "rights", "reopened", || {
+    let is_closed = loaded != ok() && text(&pong) != "PONG" && marker.is_some();
+    Ok(require(is_closed, "rights", "reopened", || {
         format!("ACL LOAD got {loaded:?}, PING got {pong:?}; marker: {}", marker.is_some())
     })?)
 }

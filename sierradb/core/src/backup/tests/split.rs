@@ -74,7 +74,8 @@ async fn split(
 ) -> Result<Restored, BackupError> {
     let split = Split { bucket_count, groups: &mut NoGroups };
     let mirror = crate::backup::Location::Directory(Path::new("/mirror"));
-    restore_split(io, mirror, Path::new(dir), options, Some(split), &mut |_| {}).await
+    restore_split(io, mirror, Path::new(dir), options, Some(split), |_| Vec::new(), &mut |_| {})
+        .await
 }
 
 async fn refusal(io: &Io, bucket_count: u16, options: RestoreOptions) -> String {

@@ -16,8 +16,8 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
 use sierradb::backup::{
-    self, BackupError, BackupOptions, Inspection, Moment, Pace, PointError, Report, RestoreOptions,
-    RestorePoint, RestoreRange, Restored, Split,
+    self, AccessNotes, BackupError, BackupOptions, Inspection, Moment, Pace, PointError, Report,
+    RestoreOptions, RestorePoint, RestoreRange, Restored, Split,
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::{Io, Shutdown};
@@ -35,7 +35,7 @@ use crate::cli::tool::stdio::{Stdio, ToolOutput};
 use crate::cli::tool::time::{format_time, parse_age};
 use crate::cli::tool::{ServerArgs, parse_time};
 use crate::services::groups::ProgressSplitter;
-use crate::services::users::requires_login;
+use crate::services::users::{RestoredAccess, restored_files};
 
 /// Arguments of `backup`.
 #[derive(Debug, Clone, Args)]
@@ -249,8 +249,16 @@ pub async fn run_restore_on(
     };
     let mut groups = ProgressSplitter::default();
     let split = args.buckets.map(|bucket_count| Split { bucket_count, groups: &mut groups });
-    let restored =
-        backup::restore_split(io, target.location(), &args.dir, options, split, on_report).await;
+    let restored = backup::restore_split(
+        io,
+        target.location(),
+        &args.dir,
+        options,
+        split,
+        restored_files,
+        on_report,
+    )
+    .await;
     drop(meter);
     match restored {
         Ok(restored) => print_restore_summary(console, args, &restored).map(|()| 0),
@@ -345,7 +353,7 @@ fn print_restore_summary(
     args: &RestoreArgs,
     restored: &Restored,
 ) -> std::io::Result<()> {
-    let Restored { moment, holes, missing_events, key_rule, has_users, .. } = restored;
+    let Restored { moment, holes, missing_events, key_rule, access, .. } = restored;
     let mut out = console.stdout();
     let mut lost_events = *missing_events;
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
@@ -440,28 +448,7 @@ fn print_restore_summary(
             "Trims and retention rules continue when the server starts. To undo one, start it with a long trim.grace_ms."
         )?;
     }
-    if *has_users {
-        writeln!(
-            out,
-            "The stored users and their password hashes are those of this snapshot, so repeat any later changes of users. Backups do not include auth.password and auth.users."
-        )?;
-        match requires_login(&restored.user_notes) {
-            Some(true) => {}
-            Some(false) => writeln!(
-                out,
-                "This snapshot has no password for the user default: the restored server requires no login until you set auth.password."
-            )?,
-            None => writeln!(
-                out,
-                "Unless the stored users protect the user default, the restored server requires no login until you set auth.password."
-            )?,
-        }
-    } else {
-        writeln!(
-            out,
-            "This snapshot has no users: the restored server requires no login until you copy users.acl or set auth.password. After copying it, run ACL SHARE before other nodes join."
-        )?;
-    }
+    writeln!(out, "{}", describe_access(access))?;
     writeln!(
         out,
         "New events will reuse the sequences and versions after this snapshot, so a follower whose stored position or cursor is \
@@ -469,6 +456,26 @@ fn print_restore_summary(
          for each partition. Consumer groups are back at their positions in this snapshot.",
         args.dir.join("history").display()
     )
+}
+
+fn describe_access(access: &AccessNotes) -> String {
+    let users = match (access.is_incomplete, access.users.is_empty()) {
+        (true, _) => "Corruption in the backup may hide later changes of users, so check ACL LIST.",
+        (false, false) => "The stored users are the newest ones of the backup.",
+        (false, true) => {
+            "The backup has no users. If you had any, copy users.acl, and run ACL SHARE before other nodes join."
+        }
+    };
+    let login = match RestoredAccess::of(access) {
+        RestoredAccess::AsStored => "Backups do not include auth.password and auth.users.",
+        RestoredAccess::LocalOnly => {
+            "The database needs a login: the restored server refuses clients on other machines until you set auth.password."
+        }
+        RestoredAccess::Open => {
+            "The restored server requires no login until you set auth.password."
+        }
+    };
+    format!("{users} {login}")
 }
 
 /// Prints an error, and `advice` unless it is empty. Returns the exit code.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use sha2::{Digest, Sha256};
 use sierradb_cluster::JoinInfo;
 use sierradb_io::{Io, NodeId, cold_sort_by_key};
 use sierradb_net::{multiaddr, socket_addr};
@@ -55,10 +56,13 @@ impl From<RespError> for JoinFailure {
     fn from(error: RespError) -> Self {
         let cause = match &error {
             RespError::PasswordMissing { .. } | RespError::PasswordWrong { .. } => {
-                "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default. If they are set, it has rejected them; a restored node has the passwords of the restored moment".to_owned()
+                "the node requires a valid login: set cluster.join_password, and cluster.join_user for a user other than default. If they are set, it has rejected them; a restored node has the newest passwords of its backup".to_owned()
             }
             RespError::Unreachable { .. } | RespError::Broken { .. } | RespError::Timeout { .. } => {
                 format!("{error}{ADDRESS_ADVICE}")
+            }
+            RespError::Refused { code: ErrorCode::NoPerm, .. } => {
+                format!("{error}. If the cluster has no password, give all nodes the same cluster.secret instead")
             }
             _ => error.to_string(),
         };
@@ -71,6 +75,7 @@ impl<'a> ContactNode<'a> {
     pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
         let (server, user) = (Some(address.to_owned()), config.join_user.clone());
         let password = config.join_password.clone().or_else(|| config.password.clone());
+        let password = password.or_else(|| Some(join_token(config.cluster_secret.as_deref())));
         let mut server = ServerArgs { server, user, password, ..ServerArgs::default() };
         if let Some(authorities) = &config.join_authorities {
             let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
@@ -139,6 +144,13 @@ impl<'a> ContactNode<'a> {
         let mut peer = RespClient::connect(self.io, &self.server).await?;
         Ok(peer.request(&Command::ECluster(ECluster::Replace(index))).await.map(drop)?)
     }
+}
+
+/// Returns what a node without a password sends in its place. To a cluster without a password, it proves that the node
+/// knows `secret`, and so lets it join from another machine. It allows nothing else, and does not reveal the secret.
+pub(crate) fn join_token(secret: Option<&str>) -> String {
+    let digest = Sha256::digest(format!("sierradb join token\n{}", secret.unwrap_or_default()));
+    digest.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
 /// Returns whether the server at `address` gives full access to clients that do not log in, or `None` if it is

@@ -10,7 +10,7 @@ use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 use crate::services::users::denials::{Denial, DeniedObject};
 use crate::services::users::{
-    AclChange, FileEdit, User, apply_change, find_category, permissions, share_users,
+    AclChange, FileEdit, Standing, User, apply_change, find_category, permissions, share_users,
 };
 
 /// The placeholder that `ACL LOG` shows for a stream that the caller may not read.
@@ -81,12 +81,14 @@ pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Rep
 /// Runs `ACL DRYRUN`. As in Redis, a denial is returned as a string, not as an error.
 pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
     let own = caller.state.user.clone().filter(|it| command.user == it.name.as_bytes());
+    let standing = if own.is_some() { caller.state.standing } else { Standing::Known };
     let Some(user) = own.or_else(|| caller.shared.users.get(&command.user)) else {
         return Refusal::NoSuchUser { user: Quoted::new(&command.user) }.into();
     };
     let name = command.request.first().map_or(b"".as_slice(), |name| name);
     let verdict = match AnyCommand::from_args(&command.request) {
-        Ok(request) => permissions::check(&caller.shared.io, &user, &request),
+        Ok(request) => permissions::check(&caller.shared.io, &user, &request)
+            .and_then(|()| standing.check(&user, &request)),
         Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
             return Refusal::NoSuchCommand { command: Quoted::new(name) }.into();
         }
@@ -95,7 +97,11 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
             // run the command at all, and otherwise the parse error.
             let entry = table::find(name).map(|spec| command_entry(spec, command.request.get(1)));
             let entry = entry.filter(|_| !matches!(error, ParseError::WrongArity { .. }));
-            match entry.map(|entry| permissions::check_command(&user, entry)) {
+            let check = |it| {
+                permissions::check_command(&user, it)
+                    .and_then(|()| standing.check_command(&user, it))
+            };
+            match entry.map(check) {
                 Some(Err(refusal)) => Err(refusal),
                 Some(Ok(())) | None => return Reply::Failed(error.code(), error.to_string()),
             }

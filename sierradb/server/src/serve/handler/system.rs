@@ -15,7 +15,7 @@ use crate::read::plan::ReadContext;
 use crate::serve::handler::{Caller, routing};
 use crate::serve::session::state::SessionState;
 use crate::serve::session::{Reply, Work};
-use crate::services::users::Access;
+use crate::services::users::{Access, Standing};
 
 /// Runs `PING`. In RESP2 subscriber mode the reply is an array like a pub/sub message, as clients expect.
 pub(crate) fn ping(caller: &mut Caller<'_>, message: Option<Bytes>) -> Reply {
@@ -57,13 +57,20 @@ fn refuse_login(caller: &Caller<'_>, refusal: Refusal) -> Work {
 fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Refusal> {
     let shared = caller.shared;
     let generation = shared.users.generation();
-    let user = shared.users.log_in(auth).inspect_err(|refusal| {
+    let standing = Standing::of_connection(&shared.config, caller.client);
+    let is_default = auth.user.as_deref().is_none_or(|name| name == DEFAULT_USER.as_bytes());
+    let user = shared.users.log_in(auth);
+    if is_default && !standing.is_served_by(&shared.users) {
+        return Err(Refusal::LocalOnly);
+    }
+    let user = user.inspect_err(|refusal| {
         if *refusal == Refusal::WrongLogin {
             let name = auth.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
             shared.denials.record_login(&shared.io, caller.client, command, name);
         }
     })?;
     caller.client.with_attributes(|named| named.user.clone_from(&user.name));
+    caller.state.standing = standing.after_login(&shared.config, &user, &auth.password);
     (caller.state.user, caller.state.generation) = (Some(user), generation);
     Ok(())
 }
@@ -82,7 +89,7 @@ pub(crate) fn hello(
         return refuse_login(caller, refusal);
     }
     let Some(user) = &caller.state.user else {
-        return Work::Done(Refusal::HelloNotLoggedIn.into());
+        return Work::Done(caller.shared.users.explain(Refusal::HelloNotLoggedIn).into());
     };
     let access = match mutant!(caller.shared.io, write_prefixes_listed) {
         true => Access::Write,
@@ -137,7 +144,7 @@ pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
     if !mutant!(caller.shared.io, reset_keeps_subscriptions) {
         caller.subscriptions.end_all();
     }
-    *caller.state = SessionState::new(caller.shared);
+    *caller.state = SessionState::new(caller.shared, caller.client);
     caller.subscriptions.push_context().set_dialect(caller.state.dialect);
     let resp = caller.state.dialect.version();
     caller.client.with_attributes(|named| {

@@ -91,7 +91,7 @@ struct WaitingRequest {
 
 impl Session {
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Self {
-        let state = SessionState::new(&shared);
+        let state = SessionState::new(&shared, &client);
         client.with_attributes(|named| {
             (named.resp, named.user) = (state.dialect.version(), DEFAULT_USER.to_owned())
         });
@@ -365,7 +365,7 @@ impl Session {
         if self.is_authenticated() || is_open {
             return (error.code(), error.to_string());
         }
-        error_reply(&Refusal::NotLoggedIn)
+        error_reply(&self.shared.users.explain(Refusal::NotLoggedIn))
     }
 
     fn check_allowed(&mut self, command: &AnyCommand) -> Option<Refusal> {
@@ -385,9 +385,12 @@ impl Session {
             self.last_long_lived = Some(self.replies.next_slot_number());
         }
         self.refresh_user();
-        let Shared { io, denials, .. } = &*self.shared;
-        match self.state.user.as_ref().map(|user| permissions::check(io, user, command)) {
-            None if !spec.runs_before_login() => return Some(Refusal::NotLoggedIn),
+        let (Shared { io, denials, users, .. }, standing) = (&*self.shared, self.state.standing);
+        let check = |user| {
+            permissions::check(io, user, command).and_then(|()| standing.check(user, command))
+        };
+        match self.state.user.as_deref().map(check) {
+            None if !spec.runs_before_login() => return Some(users.explain(Refusal::NotLoggedIn)),
             Some(Err(refusal)) => {
                 self.last_command = Some(spec);
                 self.client.record_command(spec.name);

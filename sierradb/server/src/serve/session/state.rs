@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use sierradb_net::Dialect;
 
+use crate::base::clients::Client;
 use crate::read::plan::ReadContext;
 use crate::serve::session::multi::Multi;
 use crate::serve::shared::Shared;
 use crate::serve::subscription::registry::Subscriptions;
-use crate::services::users::User;
+use crate::services::users::{Standing, User};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
@@ -34,6 +35,7 @@ pub(crate) struct SessionState {
     pub(crate) dialect: Dialect,
     /// The authenticated user, or `None` if a login is still required.
     pub(crate) user: Option<Arc<User>>,
+    pub(crate) standing: Standing,
     /// The [generation](crate::services::users::Users::generation) of the user table just before `user` was looked up.
     /// If the table's generation differs, `user` may be outdated.
     pub(crate) generation: u64,
@@ -48,12 +50,14 @@ pub(crate) struct SessionState {
 }
 
 impl SessionState {
-    pub(crate) fn new(shared: &Shared) -> Self {
+    pub(crate) fn new(shared: &Shared, client: &Client) -> Self {
+        let standing = Standing::of_connection(&shared.config, client);
         let is_resp3 = shared.config.network.default_resp3;
         Self {
             dialect: if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2Unasked },
             generation: shared.users.generation(),
-            user: shared.users.anonymous_user(),
+            user: shared.users.anonymous_user().filter(|_| standing.is_served_by(&shared.users)),
+            standing,
             replies: ReplyMode::On,
             append_order: AppendOrder::Off,
             multi: None,

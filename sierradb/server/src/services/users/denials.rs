@@ -8,6 +8,7 @@ use sierradb_protocol::command::Spec;
 use sierradb_protocol::{Quoted, Refusal};
 
 use crate::base::clients::Client;
+use crate::base::config::DEFAULT_USER;
 use crate::base::limits::{DENIALS_GROUPED_MS, MAX_DENIALS};
 use crate::base::metrics::Counter;
 use crate::base::mutex::lock;
@@ -64,17 +65,26 @@ impl DenialLog {
     ) {
         let (counter, reason, object, user) = match refusal {
             Refusal::CommandDenied { user, command } => {
-                (&self.commands, "command", DeniedObject::Command(command.clone()), user)
+                (&self.commands, "command", DeniedObject::Command(command.clone()), user.as_str())
             }
-            Refusal::StreamDenied { user, stream_id, .. } => {
-                (&self.streams, "key", DeniedObject::Stream(stream_id.as_str().to_owned()), user)
+            Refusal::AdminNeedsLogin { command } => {
+                (&self.commands, "command", DeniedObject::Command(command.clone()), DEFAULT_USER)
             }
+            Refusal::StreamDenied { user, stream_id, .. } => (
+                &self.streams,
+                "key",
+                DeniedObject::Stream(stream_id.as_str().to_owned()),
+                user.as_str(),
+            ),
             Refusal::StreamsDenied { user }
             | Refusal::EventDenied { user }
             | Refusal::EraseDenied { user, .. }
-            | Refusal::PrefixDenied { user, .. } => {
-                (&self.streams, "key", DeniedObject::Command(command.name.to_owned()), user)
-            }
+            | Refusal::PrefixDenied { user, .. } => (
+                &self.streams,
+                "key",
+                DeniedObject::Command(command.name.to_owned()),
+                user.as_str(),
+            ),
             _ => return,
         };
         counter.add(1);

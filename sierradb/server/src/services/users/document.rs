@@ -16,7 +16,7 @@ use crate::base::config::hints::{self, with_hint};
 use crate::base::limits::{MAX_USERS, MAX_USERS_FILE_BYTES};
 use crate::base::users_error::UsersError;
 
-const FILE_HEADER: &str =
+pub(super) const FILE_HEADER: &str =
     "# The users of SierraDB. After you have edited this file, send ACL LOAD.";
 
 /// The comment line that marks the following user as copied from another node.

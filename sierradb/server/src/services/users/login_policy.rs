@@ -2,7 +2,7 @@
 //!
 //! Users defined in the settings are never shared, and an upgraded cluster shares no users. So a new node asks its
 //! peers for their login policy before it serves clients. If they require a login and this node would not, it copies
-//! the users of one peer and requires a login too. A node that has served clients before only logs a warning.
+//! the users of one peer and requires a login too. A node that has served clients before follows `login_record`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::base::config::Config;
 use crate::base::start_error::StartError;
 use crate::data::member::join::allows_anonymous;
 use crate::data::store::Store;
-use crate::services::users::{Users, sync_task};
+use crate::services::users::{Users, login_record, sync_task};
 
 const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -53,7 +53,9 @@ pub(crate) async fn check_access(
     store: &Store,
     users: &Arc<Users>,
 ) -> Result<(), StartError> {
-    let Some(node) = store.node() else { return Ok(()) };
+    let Some(node) = store.node() else {
+        return Ok(login_record::check_at_startup(users, store).await?);
+    };
     let logins = LocalLoginPolicy::new(config, users);
     // Founding nodes wait for each other's login policy, so each must publish its own first to avoid a deadlock.
     if node.is_founder() {
@@ -78,7 +80,7 @@ pub(crate) async fn check_access(
         node.mark_auth_checked();
     }
     node.publish_auth(logins);
-    Ok(())
+    Ok(login_record::check_at_startup(users, store).await?)
 }
 
 /// Waits for the peers' login policies. Returns a peer that restricts anonymous clients more than `own`, and its ACL
@@ -178,8 +180,8 @@ async fn adopt_peer_policy(
     Ok(())
 }
 
-/// Publishes changes of the users to the other nodes, and warns if this node is more permissive than they are. Never
-/// returns.
+/// Publishes changes of the users to the other nodes, and warns if a line makes this node more permissive than they
+/// are. Never returns.
 pub(crate) async fn publish_policy_loop(io: &Io, config: &Config, users: &Arc<Users>, node: &Node) {
     let logins = LocalLoginPolicy::new(config, users);
     // Start with `published` as `None`, so that the first iteration publishes any user changes made since startup.
@@ -194,10 +196,12 @@ pub(crate) async fn publish_policy_loop(io: &Io, config: &Config, users: &Arc<Us
         let is_stricter =
             |access: &PeerAuth| matches!(access, PeerAuth::Reported(it) if it.anonymous > own);
         let stricter = node.peer_auth().into_iter().find(|(_, access)| is_stricter(access));
+        let stricter =
+            stricter.filter(|_| users.anonymous_user().is_some_and(|it| !it.is_implicit()));
         if let Some((peer, _)) = stricter.as_ref().filter(|_| !was_exposed) {
             tracing::warn!(
                 target: "sierradb_server::member::access",
-                "this node serves clients without a login, but node {} requires one: anyone who can reach this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
+                "the default user of this node is defined with nopass, but node {} is stricter: anyone who can reach this node can read the cluster's events. Set auth.password here, or create the same users and run ACL SETUSER default off",
                 peer.0 - 1
             );
         }

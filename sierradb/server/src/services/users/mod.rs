@@ -9,7 +9,8 @@
 //! - A change re-reads the file, rewrites it atomically and is durable before it is acknowledged.
 //! - A request is checked against the users as they are when it starts.
 //! - A connection with a subscription, a blocking read or a transaction is closed when its user loses a permission.
-//! - A server that has restricted the user `default` does not start open because its users were lost (`marker`).
+//! - A database that has needed a login is not opened by lost users or a missing setting (`sources`, `login_record`).
+//! - Clients on other machines cannot administer a server without a login, unless a rule says so (`standing`).
 
 mod apply;
 pub(crate) mod denials;
@@ -19,21 +20,25 @@ mod file;
 mod fuzzing;
 mod hasher;
 pub(crate) mod login_policy;
+mod login_record;
 pub(crate) mod login_throttle;
 mod notes;
 mod password;
 pub(crate) mod permissions;
 mod registry;
+mod restored;
 mod sharing;
 mod sources;
 mod stamp;
+mod standing;
 pub(crate) mod sync_task;
 mod user;
 
 pub(crate) use apply::{UserService, apply_change, reload_users, share_users};
-pub(crate) use notes::requires_login;
 pub(crate) use registry::Users;
+pub(crate) use restored::{RestoredAccess, restored_files, take_newest_users};
 pub(crate) use sources::{AclChange, FileEdit};
+pub(crate) use standing::Standing;
 pub(crate) use user::{Access, User, find_category};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use {

@@ -19,7 +19,6 @@ use sierradb_io::{Io, mutant};
 use sierradb_protocol::Refusal;
 
 use super::stamp::Position;
-use crate::base::config::DEFAULT_USER;
 use crate::base::knobs::USERS_CHANGES_PER_REPLACEMENT;
 use crate::base::limits::USERS_NOTE_MAX_BYTES;
 use crate::data::store::Store;
@@ -201,16 +200,19 @@ pub(super) fn expected_version(count: u64) -> ExpectedVersion {
     count.checked_sub(1).map_or(ExpectedVersion::Empty, ExpectedVersion::Exact)
 }
 
-/// Returns whether the users in `notes`, which begin with the newest record, make clients log in even without
-/// `auth.password`. Returns `None` if these records do not contain all users.
-pub(crate) fn requires_login(notes: &[EventRecord]) -> Option<bool> {
-    let (_, start, _) = decode_note(notes.iter().find(|it| it.event_name != PART)?)?;
-    let count = notes.iter().position(|it| it.stream_version == start)? + 1;
-    let mut reader = SnapshotBuilder::default();
-    notes.iter().take(count).rev().try_for_each(|note| reader.add(note, start))?;
-    let is_open =
-        |line: &str| ["on", "nopass"].iter().all(|flag| line.split(' ').any(|it| it == *flag));
-    Some(reader.lines?.get(DEFAULT_USER).is_some_and(|line| !is_open(line)))
+/// Returns the newest users that `notes`, which begin with the newest record, contain completely.
+pub(super) fn newest_lines(notes: &[EventRecord]) -> Option<AclLines> {
+    (0..notes.len()).find_map(|skipped| {
+        let notes = notes.get(skipped..)?;
+        let (_, start, _) = decode_note(notes.first()?)?;
+        let count = usize::try_from(notes.first()?.stream_version.checked_sub(start)?).ok()?;
+        let notes = notes
+            .get(..=count)
+            .filter(|it| it.last().is_some_and(|it| it.stream_version == start))?;
+        let mut reader = SnapshotBuilder::default();
+        notes.iter().rev().try_for_each(|note| reader.add(note, start))?;
+        reader.lines
+    })
 }
 
 /// Rebuilds the shared users from a full snapshot and the change records that follow it in the log.

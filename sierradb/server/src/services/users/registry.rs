@@ -11,6 +11,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::document::{AclDocument, UserTable, hash_lines};
 use super::hasher::{Login, LoginHasher};
+use super::login_record::LoginRecord;
 use super::password::PasswordDigest;
 use super::sharing::UserSyncState;
 use super::sources::{AclChange, ChangeOutcome, FileEdit, UserSources, UsersUpdate};
@@ -26,6 +27,7 @@ use crate::base::users_error::UsersError;
 pub(crate) struct Users {
     pub(super) sources: Arc<UserSources>,
     pub(super) sharing: UserSyncState,
+    pub(super) record: LoginRecord,
     /// The content of the users file as last read or written. The lock is held while the file is changed.
     pub(super) stored: Arc<tokio::sync::Mutex<AclDocument>>,
     /// The merged table of all users in effect.
@@ -42,6 +44,7 @@ impl Users {
         let (stored, has_file) = sources.read_at_startup().await?;
         Ok(Self {
             sharing: UserSyncState::new(&sources, &stored, has_file).await,
+            record: LoginRecord::default(),
             current: Mutex::new(sources.merged_table(&stored)),
             stored: Arc::new(stored.into()),
             sources: Arc::new(sources),

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use sierradb::backup::Fork;
 use sierradb::{AppendError, ExpectedVersion, Feature};
 use sierradb_cluster::{PeerAuth, UsersVersion};
 use sierradb_protocol::Refusal;
@@ -267,6 +268,21 @@ impl<'a> UserSync<'a> {
         self.catch_up().await
     }
 
+    /// Updates the copy of a recovered directory, if the log continues it. Otherwise a single-node server would take its
+    /// file for an edit, and undo the changes that the recovery has found in the logs of other nodes.
+    pub(super) async fn adopt_recovered(self) -> Result<(), ChangeError> {
+        let known = self.local_document().await;
+        if let Some(own) =
+            known.log_position().filter(|_| self.is_enabled() && known.is_exact_copy())
+            && let StoredUsers::Users(shared) = self.notes().read().await?
+            && self.notes().may_overwrite(&shared, own).await?
+            && let Some(error) = self.update(UsersUpdate::Copy(shared, None)).await?.unsaved
+        {
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
     async fn reconcile(self) -> Result<SyncStatus, SyncError> {
         let found = match self.is_enabled() {
             true => self.notes().read().await?,
@@ -274,8 +290,11 @@ impl<'a> UserSync<'a> {
         };
         let known = self.local_document().await;
         let is_single = self.store.node().is_none();
+        // A restore leaves `users.new` if it has written newer users into the file than the log has.
+        let UserSources { io, dir, .. } = &*self.users.sources;
+        let is_restored = self.state().is_new() && Fork::load(io, dir).await.is_some();
         let file_decides = self.state().has_file()
-            && (is_single || (self.has_no_peers() && known.stamp.is_none()));
+            && (is_single || ((is_restored || self.has_no_peers()) && known.stamp.is_none()));
         let shared = match found {
             StoredUsers::Users(shared) => shared,
             StoredUsers::Nothing(count) if self.state().is_new() => {

@@ -3,8 +3,8 @@
 //! Every change rereads the file first, so it never overwrites a manual edit or a change by another node.
 //!
 //! If no line defines `default`, that user has all permissions and needs no password. So a server that has restricted
-//! `default` refuses a file that has lost that user's line, unless `auth.password` is set. Only `ACL LOAD` accepts such
-//! a file, if it has other users.
+//! `default` refuses a file that has lost that user's line, unless `auth.password` is set. Likewise, a server that has had
+//! `auth.password` or client certificates does not start without them, unless a line defines `default`.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,7 @@ pub(super) mod fuzzing;
 mod local_copy;
 
 /// The name of the users file in the data directory, used unless `auth.users_file` is set.
-const FILE_NAME: &str = "users.acl";
+pub(super) const FILE_NAME: &str = "users.acl";
 
 /// The settings that determine where users come from. They are fixed while the server runs.
 pub(super) struct UserSources {
@@ -40,6 +40,8 @@ pub(super) struct UserSources {
     fixed: UserTable,
     /// The value of `auth.password`.
     password: Option<String>,
+    /// Whether clients on other machines need a certificate.
+    pub(super) wants_certificates: bool,
     /// The database, once it is open. It keeps the directory locked while a write outlives a cancelled startup.
     pub(super) database: Mutex<Option<Database>>,
 }
@@ -103,6 +105,7 @@ impl UserSources {
             is_explicit: config.users_file.is_some(),
             fixed: AclDocument::parse(io, "auth.users", fixed, &AclDocument::default())?.table(),
             password: config.password.clone(),
+            wants_certificates: config.requires_client_cert(),
             database: Mutex::default(),
         })
     }
@@ -125,6 +128,13 @@ impl UserSources {
             let path = self.path.display();
             tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the default user any more: it logs in with auth.password and has all permissions");
         }
+        if !self.has_login_setting()
+            && self.explicit_default_user(&stored).is_none()
+            && marker_files::USERS_LOGIN.exists(&self.io, &self.dir).await.unwrap_or(false)
+            && !mutant!(self.io, lost_users_start_open)
+        {
+            return Err(UsersError::LoginForgotten { path: self.path.clone() });
+        }
         Ok((stored, text.is_some()))
     }
 
@@ -140,7 +150,7 @@ impl UserSources {
         all.extend(self.fixed.clone());
         let default = all
             .entry(DEFAULT_USER.to_owned())
-            .or_insert_with(|| Arc::new(self.builtin_default_user()));
+            .or_insert_with(|| Arc::new(self.builtin_default_user().into_implicit()));
         if let Some(password) = &self.password {
             *default = Arc::new(default.with_password(password));
         }
@@ -149,10 +159,17 @@ impl UserSources {
 
     /// A failure is only logged, because the users are in effect regardless.
     pub(super) async fn update_login_marker(&self, stored: &AclDocument) {
-        if let Err(error) =
-            marker_files::USERS_REQUIRED.set(&self.io, &self.dir, self.is_restricted(stored)).await
-        {
-            tracing::warn!(target: "sierradb", "failed to update the file users.required: {error}. The current users are in effect, but if the users file is lost, the server may start without requiring a login. Check the disk, then restart");
+        let (io, dir) = (&self.io, &self.dir);
+        let updated = async {
+            marker_files::USERS_REQUIRED.set(io, dir, self.is_restricted(stored)).await?;
+            if self.has_login_setting() || self.explicit_default_user(stored).is_some() {
+                marker_files::USERS_LOGIN.set(io, dir, self.has_login_setting()).await?;
+                marker_files::USERS_CLOSED.set(io, dir, false).await?;
+            }
+            Ok::<_, UsersError>(())
+        };
+        if let Err(error) = updated.await {
+            tracing::warn!(target: "sierradb", "failed to record in the data directory whether a login is required: {error}. The current users are in effect. Check the disk, then restart");
         }
     }
 
@@ -198,7 +215,6 @@ impl UserSources {
         known: &AclDocument,
         change: AclChange,
     ) -> Result<ChangeOutcome, UsersError> {
-        let is_asked_for = matches!(change, AclChange::Load);
         let text = match change {
             AclChange::Write(edit) => {
                 let old = file::read_if_present(&self.io, &self.path).await?;
@@ -210,9 +226,7 @@ impl UserSources {
             AclChange::Load | AclChange::Reload => Some(file::read(&self.io, &self.path).await?),
         };
         let stored = text.map_or_else(|| Ok(known.clone()), |text| self.parse(&text, known))?;
-        if !is_asked_for || stored.users().next().is_none() {
-            self.check_stays_restricted(known, &stored)?;
-        }
+        self.check_stays_restricted(known, &stored)?;
         Ok(ChangeOutcome::new(stored, 0))
     }
 
@@ -238,7 +252,15 @@ impl UserSources {
         let mut removed = 0;
         match edit {
             FileEdit::Set { name, rules } => {
-                stored.put_user(self.set_user(&stored, &name, &rules)?)
+                let user = self.set_user(&stored, &name, &rules)?;
+                // A line for the unchanged built-in user would open it to other machines, which takes `nopass`.
+                let is_builtin = user.name == DEFAULT_USER
+                    && stored.get(DEFAULT_USER).is_none()
+                    && user.is_passwordless()
+                    && user.is_unlimited();
+                if !is_builtin || rules.iter().any(|it| it.eq_ignore_ascii_case(b"nopass")) {
+                    stored.put_user(user);
+                }
             }
             FileEdit::Remove(names) => removed = self.remove_users(&mut stored, &names)?,
             FileEdit::Adopt(lines) => self.adopt_peer_users(&mut stored, &lines, |_| false)?,
@@ -270,6 +292,10 @@ impl UserSources {
 
     fn explicit_default_user<'a>(&'a self, stored: &'a AclDocument) -> Option<&'a Arc<User>> {
         self.fixed.get(DEFAULT_USER).or_else(|| stored.get(DEFAULT_USER))
+    }
+
+    fn has_login_setting(&self) -> bool {
+        self.password.is_some() || self.wants_certificates
     }
 
     fn requires_login(&self, stored: &AclDocument) -> bool {

@@ -4,14 +4,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::join;
 use sierradb::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAuth, UsersVersion};
 use sierradb_io::{Io, NodeId, TaskName, mutant};
 
 use super::UserService;
 use super::apply::ChangeEffects;
+use super::login_record;
 use super::registry::Users;
 use super::sharing::UserSync;
+use crate::base::compute::on_own_thread;
 use crate::base::limits::{
     USERS_CHANGE_TIMEOUT, USERS_STARTUP_PAUSE, USERS_STARTUP_WAIT, USERS_TICK,
 };
@@ -42,6 +45,19 @@ pub(crate) async fn sync_at_startup(users: &Arc<Users>, store: &Store) -> Result
             tracing::warn!(target: "sierradb", "this node ignores the shared users, and backups lack its changes of users, because auth.users_file is set or users.acl is a symbolic link");
         }
         return Ok(());
+    }
+    if marker_files::USERS_RECOVERED.exists(io, dir).await.map_err(UsersError::from)? {
+        // A node needs no help, because its log decides.
+        if store.node().is_none() {
+            sharing.adopt_recovered().await.map_err(|error| {
+                UsersError::refused(format!("failed to take the users from the log: {error}"))
+            })?;
+        }
+        let sources = Arc::clone(&users.sources);
+        let remove = async move {
+            marker_files::USERS_RECOVERED.set(&sources.io, &sources.dir, false).await
+        };
+        on_own_thread(io, "users", remove).await.transpose().map_err(UsersError::from)?;
     }
     let Some(node) = store.node() else { return wait_for_users(sharing, false).await };
     let is_newcomer = has_joined && node.is_auth_unchecked();
@@ -164,7 +180,8 @@ async fn wait_for_users(sharing: UserSync<'_>, is_newcomer: bool) -> Result<(), 
 pub(crate) fn start(service: &Arc<UserService>) {
     let owner = Arc::clone(service);
     let body = async move {
-        owner.coordinator.stopping.run_until_cancelled(sync_loop(&owner)).await;
+        let record = login_record::sync_loop(&owner.users, &owner.coordinator.database);
+        owner.coordinator.stopping.run_until_cancelled(join(sync_loop(&owner), record)).await;
     };
     let name = TaskName { role: "shared-users", key: 0 };
     service.coordinator.io.spawner().spawn(name, Box::pin(body));
@@ -200,9 +217,12 @@ pub(crate) async fn refresh(service: &Arc<UserService>) {
     io.timeout(USERS_CHANGE_TIMEOUT, service.user_sync(&effects).catch_up()).await;
 }
 
-/// On a single-node server, tries to write the current users to the log, so that backups include them.
+/// On a single-node server, tries to write the current users and the need for a login to the log, so that backups
+/// include them.
 pub(crate) async fn flush_to_log(service: &Arc<UserService>) {
     if service.coordinator.database.node().is_none() {
         refresh(service).await;
+        let record = login_record::try_sync(&service.users, &service.coordinator.database);
+        service.coordinator.io.timeout(USERS_CHANGE_TIMEOUT, record).await;
     }
 }

@@ -105,6 +105,8 @@ pub(crate) struct User {
     commands: BTreeSet<(&'static str, &'static str)>,
     /// Whether the user may run all commands on all streams.
     is_unlimited: bool,
+    /// Whether this is the built-in `default` user, which no line defines.
+    is_implicit: bool,
 }
 
 impl User {
@@ -119,6 +121,7 @@ impl User {
             command_rules: Vec::new(),
             commands: BTreeSet::new(),
             is_unlimited: false,
+            is_implicit: false,
         })
     }
 
@@ -275,6 +278,27 @@ impl User {
     pub(super) fn with_password(&self, text: &str) -> Self {
         let passwords = vec![Password::from_setting(text)];
         Self { passwords, takes_any_password: false, ..self.clone() }
+    }
+
+    pub(super) fn into_implicit(self) -> Self {
+        Self { is_implicit: true, ..self }
+    }
+
+    pub(super) fn is_implicit(&self) -> bool {
+        self.is_implicit
+    }
+
+    /// Whether a line gives the command `entry` to clients without a password on purpose: it gives them everything, or
+    /// has a rule other than `+@all` for it. A rule that only restricts the built-in user leaves its `nopass` and `+@all`
+    /// in the line, and must not open the remaining commands.
+    pub(super) fn is_opened_for(&self, entry: Entry) -> bool {
+        let is_named = || {
+            let mut named = BTreeSet::new();
+            let mut rules = self.command_rules.iter().filter(|rule| *rule != "+@all");
+            rules.try_for_each(|rule| apply_command_rule(&mut named, rule)).is_ok()
+                && named.contains(&command_key(entry))
+        };
+        self.is_passwordless() && !self.is_implicit && (self.is_unlimited || is_named())
     }
 
     pub(super) fn is_enabled(&self) -> bool {

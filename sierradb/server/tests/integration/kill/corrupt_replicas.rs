@@ -211,7 +211,7 @@ fn a_majority_that_lost_the_end_of_its_log_stays_down_until_it_is_recovered() {
     run(&first, &format!("recover . {others}")).says("--new-quorum");
     run(&first, &format!("recover . {others} --new-quorum"))
         .exits(0)
-        .says("a deleted user may be back");
+        .says("only the lost nodes had");
     let server = start_node(&first, &SETTINGS).ready();
     assert_all_events(&ask(server.addr, "ESCAN s - +"));
     assert_eq!(ask(server.addr, "EAPPEND later E").number("stream_version"), 0);

@@ -53,9 +53,9 @@ fn edit(unit: &Unit, change: impl Fn(String) -> String) {
 fn restored(unit: &Unit) -> Unit {
     let (dir, copy) = (&TestDir::new(), Unit::new(&[], &[]));
     let login = "--user admin --password secret";
-    run(dir, &format!("backup mirror --server {} {login}", unit.client)).exits(0);
+    run(dir, &format!("backup mirror --accept-new-disk --server {} {login}", unit.client)).exits(0);
     let restore = Outcome::of(command(dir, &["restore", "mirror"]).arg(copy.dir()));
-    restore.exits(0).prints("password hashes are those of this snapshot");
+    restore.exits(0).prints("The stored users are the newest ones of the backup");
     copy.started()
 }
 
@@ -87,9 +87,9 @@ fn upgraded_cluster_keeps_separate_users_per_node_until_acl_share_is_run() {
     let [first, second, mut third] = upgraded(&[]);
     ok(&first, &[], "ACL SETUSER ann on >a ~* +@all");
     ok(&second, &[], "ACL SETUSER bob on >b ~* +@all");
+    assert!(file(&first, "manifest").contains("requires =\n"));
     ok(&second, &["bob", "b"], "ACL SETUSER default off");
     assert_eq!(names(&first, &[]), "ann default");
-    assert!(file(&first, "manifest").contains("requires =\n"));
 
     third.kill();
     assert!(error(&first, &[], "ACL SHARE").contains("node 2"));
@@ -220,6 +220,27 @@ fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
     unit.kill().start().logs(READY);
     let second = Unit::joining(&unit, JOIN_AS_ADMIN).started();
     assert_eq!(names(&second, ADMIN), "admin bob default");
+}
+
+#[test]
+fn recovery_keeps_a_deletion_that_only_another_directory_knows() {
+    for is_in_file in [true, false] {
+        let [mut first, mut second, mut third] = grown(&[]);
+        ok(&first, &[], "ACL SETUSER eve on");
+        agree([&third], &[], "default eve");
+        let outdated = file(third.kill(), "users.acl");
+        until(|| matches!(first.ask(&[], "ACL DELUSER eve"), Some(Reply::Number(_))));
+        first.kill();
+        second.kill();
+        if !is_in_file {
+            edit(&first, |_| outdated.clone());
+        }
+        let line = format!("recover --new-quorum data --with {}", first.dir().display());
+        run(third.dir().parent().unwrap(), &line).exits(0);
+        third.flags.clear();
+        third.start().logs(READY);
+        assert_eq!(names(&third, &[]), "default");
+    }
 }
 
 #[test]

@@ -223,6 +223,13 @@ impl Machines {
         Some(client.call(line).await)
     }
 
+    /// Connects from the machine of the server `from` to the public address of `server`.
+    pub(super) async fn connect(&self, from: usize, server: usize) -> SimClient {
+        let (ip, port) = (self.servers[server].net.ip, 9090 + u16::try_from(server).unwrap());
+        let stream = self.servers[from].net.connect(&ip.to_string(), port).await.unwrap();
+        SimClient { stream, input: Vec::new() }
+    }
+
     /// Returns the servers that can store an event.
     pub(super) async fn serving(&self) -> Vec<usize> {
         let mut serving = Vec::new();

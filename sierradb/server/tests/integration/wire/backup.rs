@@ -237,22 +237,55 @@ fn a_mistyped_url_or_an_unexpanded_path_is_refused_unless_it_is_in_use() {
 }
 
 #[test]
-fn a_restore_with_stored_users_says_whether_the_server_requires_no_login() {
+fn a_restore_of_any_moment_has_the_newest_users_and_need_for_a_login() {
     let dir = &TestDir::new();
+    let back_up = |server: &Process| {
+        done(dir, &format!("backup mirror --password pw --server {}", server.addr));
+        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(5));
+        now.as_millis()
+    };
+    let server = Process::start(dir, &[]);
+    let mut client = server.connect();
+    client.call("EAPPEND order-1 Placed");
+    let before_users = back_up(&server);
+    client.ok("ACL SETUSER eve on >old ~* +@all");
+    client.ok("ACL SETUSER ann on >old ~* +@all");
+    let before_deletion = back_up(&server);
+    assert!(done(dir, "restore mirror open").contains("requires no login"));
+    client.call("ACL DELUSER eve");
+    client.ok("ACL SETUSER ann resetpass >new");
+    server.stop();
     let server = Process::start(dir, &[("SIERRA_AUTH_PASSWORD", "pw")]);
     let mut client = server.connect();
     client.ok("AUTH pw");
-    client.call("EAPPEND order-1 Placed");
-    for (change, is_open) in [("reader on >other", true), ("default -eerase", false)] {
-        client.ok(&format!("ACL SETUSER {change}"));
-        done(dir, &format!("backup mirror --password pw --server {}", server.addr));
-        let said = done(dir, &format!("restore mirror {is_open}/data"));
-        assert!(said.contains("The stored users") && !said.contains("Unless"), "{said}");
-        assert_eq!(said.contains("the restored server requires no login"), is_open, "{said}");
-        let restored = Process::start(&dir.join(is_open.to_string()), &[]);
-        match is_open {
-            true => assert_eq!(restored.resp3().call("ESCAN order-1 - +").list("events").len(), 1),
-            false => assert!(restored.connect().refused("DBSIZE").starts_with("NOAUTH")),
+    client.call("EAPPEND order-1 Paid");
+    back_up(&server);
+
+    for (number, options) in [
+        format!("--at {before_deletion}"),
+        format!("--until {before_deletion}"),
+        format!("--at {before_users} --buckets 8"),
+    ]
+    .iter()
+    .enumerate()
+    {
+        let said = done(dir, &format!("restore mirror {number}/data {options}"));
+        assert!(said.contains("refuses clients on other machines"), "{said}");
+        let buckets = [("SIERRA_BUCKET_COUNT", if number == 2 { "8" } else { "4" })];
+        for has_file in [true, false] {
+            let restored = Process::start(&dir.join(number.to_string()), &buckets);
+            let mut client = restored.resp3();
+            assert!(restored.log().contains("refuses clients on other machines"));
+            assert_eq!(client.call("ESCAN order-1 - +").list("events").len(), 1);
+            client.fails("AUTH eve old", "WRONGPASS");
+            client.fails("AUTH ann old", "WRONGPASS");
+            client.ok("AUTH ann new");
+            restored.stop();
+            if has_file {
+                // The log must have these users now.
+                std::fs::remove_file(dir.join(format!("{number}/data/users.acl"))).unwrap();
+            }
         }
     }
 }

@@ -143,6 +143,8 @@ fn users_file_loading_accepts_bom_and_crlf_and_reports_why_a_file_is_invalid() {
     std::fs::write(&file, "user root on >pw +nothing").unwrap();
     assert!(root.refused("ACL LOAD").contains("line 1"));
     std::fs::write(&file, "user root on >pw +acl").unwrap();
+    assert!(root.refused("ACL LOAD").contains("anyone would get full access"));
+    std::fs::write(&file, "user root on >pw +acl\nuser default off").unwrap();
     root.ok("ACL LOAD");
     root.fails("PING", "NOPERM ");
 }

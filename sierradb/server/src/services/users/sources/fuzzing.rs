@@ -46,6 +46,7 @@ pub async fn check_users_file(io: &Io, dir: &Path, input: UsersInput<'_>) -> boo
         is_explicit: false,
         fixed: fixed.table(),
         password: password.map(str::to_owned),
+        wants_certificates: false,
         database: Default::default(),
     };
     let stored = write_and_load(&sources, file).await;

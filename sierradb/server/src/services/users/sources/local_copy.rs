@@ -23,10 +23,16 @@ impl UserSources {
         stored: &AclDocument,
     ) -> UsersDiff {
         let (mut wanted, all) = (stored.uncopied_lines(), stored.table());
-        // Other nodes would ignore a removal of `default`, so encode the removal as a reset to the built-in `default`
-        // user.
-        if shared.contains_key(DEFAULT_USER) && !all.contains_key(DEFAULT_USER) {
-            wanted.insert(DEFAULT_USER.to_owned(), self.builtin_default_user().acl_line());
+        // Other nodes would ignore the removal of a restricted `default`. With `auth.password`, encode it as a reset to
+        // the built-in user. Without, that line would open every node on purpose, so the restriction stays.
+        if let Some(line) = shared.get(DEFAULT_USER).filter(|_| !all.contains_key(DEFAULT_USER)) {
+            let parsed = AclDocument::parse(&self.io, "the shared users", line, stored);
+            let is_open = parsed.is_ok_and(|it| it.users().all(|user| strictness(user) == 0));
+            if self.password.is_some() {
+                wanted.insert(DEFAULT_USER.to_owned(), self.builtin_default_user().acl_line());
+            } else if !is_open {
+                wanted.insert(DEFAULT_USER.to_owned(), line.clone());
+            }
         }
         let is_kept = |name: &String| {
             wanted.contains_key(name) || all.contains_key(name) || self.fixed.contains_key(name)
