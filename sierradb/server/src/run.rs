@@ -229,7 +229,6 @@ impl Server {
             uploads: UploadSlots::new(&io, max_request_bytes, config.memory_limit_bytes),
             stream_lists: StreamListBudget::new(config.memory_limit_bytes),
             filters: Default::default(),
-            usage_warnings: Default::default(),
             output,
             scheduler: ReadScheduler::new(),
             lags: LagRegistry::default(),

@@ -59,7 +59,6 @@ pub(crate) struct Shared {
     pub(crate) stream_lists: StreamListBudget,
     /// The memory budget for the large filters of subscriptions and reads.
     pub(crate) filters: FilterBudget,
-    pub(crate) usage_warnings: (),
     /// The memory budget for unsent output.
     pub(crate) output: OutputBudget,
     /// The scheduler for subscriptions that have events to read.
