@@ -103,7 +103,7 @@ impl<'a> Remover<'a> {
                     if !std::mem::replace(&mut self.has_checked_trim, true) =>
                 {
                     (
-                        trim_command(stream_key(line), 0),
+                        AnyCommand::ETrim(trim_command(stream_key(line), 0)),
                         "a trimmed stream needs permission for ETRIM. Import as a user who has it, or dump with --no-trims and \
                      import with --renumber, which changes the versions",
                     )
@@ -142,12 +142,23 @@ impl<'a> Remover<'a> {
         PendingRemovals { trims, erasures }: PendingRemovals,
         tell: PrintFn<'_>,
     ) -> Result<(), RemovalError> {
-        let trims: Vec<_> =
-            trims.into_iter().map(|(stream, before)| trim_command(stream, before)).collect();
-        for reply in self.send_with_retry(&trims, tell).await.map_err(RemovalError::Trim)? {
-            reply.map_err(RemovalError::Trim)?;
-        }
+        let trims = trims.into_iter().map(|(stream, before)| trim_command(stream, before));
+        self.trim(trims.collect(), tell).await.map_err(RemovalError::Trim)?;
         self.erase(erasures, tell).await.map_err(RemovalError::Erase)
+    }
+
+    /// No consumer group needs placeholders, so the trims are forced, unless the server is too old to know that option.
+    async fn trim(&mut self, trims: Vec<ETrim>, tell: PrintFn<'_>) -> Result<(), RespError> {
+        let forced = Vec::from_iter(trims.iter().map(|it| AnyCommand::ETrim(it.clone().force())));
+        let mut plain = Vec::new();
+        for (trim, reply) in trims.into_iter().zip(self.send_with_retry(&forced, tell).await?) {
+            if let Err(RespError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
+                plain.push(AnyCommand::ETrim(trim));
+            } else {
+                reply?;
+            }
+        }
+        self.send_with_retry(&plain, tell).await?.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
     async fn erase(
@@ -271,8 +282,8 @@ impl<'a> Remover<'a> {
     }
 }
 
-fn trim_command((key, stream_id): (Uuid, StreamId), before: u64) -> AnyCommand {
-    AnyCommand::ETrim(ETrim::before(stream_id, before).partition_key(key))
+fn trim_command((key, stream_id): (Uuid, StreamId), before: u64) -> ETrim {
+    ETrim::before(stream_id, before).partition_key(key)
 }
 
 fn erase_command(events: &[(Uuid, Uuid)]) -> EErase {

@@ -32,6 +32,8 @@ fn a_plain_dump_keeps_the_order_and_the_version_of_a_fully_trimmed_stream() {
     }
     client.store("EWRITE * EVENT gone A EVENT gone B");
     client.call("ETRIM gone BEFORE 2");
+    // A group does not hold back the trim of the placeholders.
+    new.resp3().ok("EGROUP CREATE mailer FROM 0");
     import(&new, &dump(&old, &[]), &[]).exits(0);
     let order = |server: &TestServer| {
         let events = server.resp3().call("EALL 0 ORDERED COUNT 1000").list("events");
