@@ -199,7 +199,10 @@ impl Client<'_> {
         if let Value::Error { code, text } = reply {
             let is_taken = *code == ErrorCode::WrongVer && may_be_taken;
             let is_removed = *code == ErrorCode::DupEvent && self.may_lack_content(write, floors);
-            let failure = if is_taken || is_removed {
+            // A write looks up its streams under their default keys, which can be in any bucket.
+            let is_unreadable =
+                *code == ErrorCode::ReadErr && world.check_read_error(None, text).is_ok();
+            let failure = if is_taken || is_removed || is_unreadable {
                 Some(AppendFailure::Busy)
             } else {
                 replies::classify_error(*code, text)
