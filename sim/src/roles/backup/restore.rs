@@ -20,6 +20,7 @@ use super::reference::ReferenceLogs;
 use super::{point, salvage, split};
 use crate::disks::DIR;
 use crate::oracle::notes::manifest_flags;
+use crate::oracle::shared_users::storage;
 use crate::reader::{read_bucket_state, segment_name};
 use crate::roles::files::{DirView, decode, parse_numbers};
 use crate::violation::{CheckResult, require};
@@ -279,6 +280,9 @@ impl Operator<'_> {
         loss.flags.extend(removals.split_whitespace().map(str::to_owned));
         if let Some(run) = run {
             check_output(job, &run.output, &loss)?;
+            if health.all_corrupt.is_empty() && !run.has_hit_fault() {
+                check_users(job, &run.output, &target, reference)?;
+            }
             if !is_bad {
                 let steps =
                     [&[(0, 0)], reference.copy_progress(&[], &snapshot.events).as_slice()].concat();
@@ -442,6 +446,29 @@ fn check_logs(job: &RestoreJob<'_>, target: &DirView, reference: &ReferenceLogs)
     Ok(())
 }
 
+/// Checks that a restore from a sound backup has its newest users, and says whether there are any.
+fn check_users(
+    job: &RestoreJob<'_>,
+    output: &Output,
+    target: &DirView,
+    reference: &ReferenceLogs,
+) -> CheckResult {
+    let newest = job.catalog.snapshots.last().unwrap_or(job.snapshot);
+    let all = storage::user_notes(reference.notes(&newest.events));
+    let has_later = storage::user_notes(reference.notes(&job.snapshot.events)).len() < all.len();
+    let file = target.file("users.acl").map(|it| String::from_utf8_lossy(&it).into_owned());
+    let is_file_right = match storage::replay_users(&all) {
+        Some(users) if has_later => file
+            .as_ref()
+            .is_some_and(|it| it.lines().skip(1).eq(users.values().map(String::as_str))),
+        _ => has_later || file.is_none(),
+    };
+    let said = if all.is_empty() { "The backup has no users" } else { "are the newest ones" };
+    output.require(is_file_right && output.out.contains(said), "users", || {
+        format!("`{said}`, and the users of {all:?} in {file:?}")
+    })
+}
+
 fn check_output(job: &RestoreJob<'_>, output: &Output, loss: &salvage::LostEvents) -> CheckResult {
     let kind = if job.args.at.is_some() { "moment" } else { "snapshot" };
     let prefix = format!("{} holds the {kind} ", job.target.dir.display());
@@ -460,7 +487,6 @@ fn check_output(job: &RestoreJob<'_>, output: &Output, loss: &salvage::LostEvent
             == (job.args.buckets.is_some()
                 || (partition_count, bucket_count) != (usual.partition_count, usual.bucket_count))
         && rest.contains("partition.key_rule = \"braces\"") == loss.flags.contains("brace-keys")
-        && rest.contains("This snapshot has no users") != loss.flags.contains("users")
         && rest.contains("The backup knows the erasures up to") != rest.contains(ERASURES_HIDDEN)
         && rest.contains("Trims and retention rules continue") == loss.flags.contains("trim")
         && rest.contains("New events will reuse the sequences and versions after this snapshot")
