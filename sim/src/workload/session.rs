@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{Auth, Command, EAck, EUnsub, Hello, RespVersion};
-use sierradb_protocol::reply::{FoundPage, Frame, FrameEnd, StreamPage};
+use sierradb_protocol::reply::{FoundPage, Frame, FrameEnd, StreamPage, TrimmedFrame};
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
@@ -488,6 +488,10 @@ impl Session {
 
     async fn on_push(&mut self, value: &Value) -> Result<(), SessionError> {
         let broken = |text: String| SessionError::Violation(Violation::new("wire", "push", text));
+        // The follower checks each gap at its next event, and the role `forget` checks the counts.
+        if TrimmedFrame::read(value).is_ok_and(|it| it.is_some()) {
+            return Ok(());
+        }
         let frame = Frame::read(value).map_err(|error| broken(format!("{error}: {value:?}")))?;
         let (Frame::Subscribed { subscription_id: id, .. }
         | Frame::Event { subscription_id: id, .. }
