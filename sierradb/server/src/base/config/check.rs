@@ -290,6 +290,11 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
     settings.set_default("threads.serve", Value::Number(threads));
     let dir = match (settings.text("dir"), &machine.default_dir) {
         (Some(dir), _) => PathBuf::from(expand_tilde(&dir, machine.home.as_deref())),
+        (None, _) if let Some(variable) = loaded.dir_variable => {
+            return config_error(format!(
+                "the environment variable {variable} is not a setting, so the default data directory would be used; rename it to SIERRA_DIR, or pass --dir"
+            ));
+        }
         (None, Some(dir)) => dir.clone(),
         (None, None) => {
             return config_error("dir is not set and there is no home directory; pass --dir");

@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::base::config::guards::intended_guard;
+use crate::base::config::guards::{intended_guard, names_data_dir};
 use crate::base::config::{ConfigError, ConfigFile, FileFormat, MachineInfo, Sources, memory};
 use crate::base::logging::TimestampMode;
 
@@ -26,7 +26,9 @@ pub fn collect_sources(
     let mut environment = prefixed_variables("SIERRA_")?;
     // Loading refuses these by their names, so their values are not needed.
     let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
-    let misspelt = names.filter(|it| !it.starts_with("SIERRA_") && intended_guard(it).is_some());
+    let misspelt = names.filter(|it| {
+        !it.starts_with("SIERRA_") && (intended_guard(it).is_some() || names_data_dir(it))
+    });
     environment.extend(misspelt.map(|name| (name, String::new())));
     Ok(Sources { file: read_file(file)?, environment, flags })
 }

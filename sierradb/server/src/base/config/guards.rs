@@ -1,7 +1,7 @@
 //! Recognises environment variables that were meant to protect the server, but are not settings.
 //!
 //! Other unknown variables are ignored, because applications and orchestrators share the environment. Ignoring one of
-//! these would leave the server open.
+//! these would leave the server open, or create a database that was not meant.
 
 use strsim::damerau_levenshtein as distance;
 
@@ -15,7 +15,8 @@ const SECRET_WORDS: [(&str, &str); 4] = [
     ("secret", "cluster.secret"),
 ];
 
-/// Returns the setting that the variable `name`, which is not a setting, was meant to be, if that setting controls access.
+/// Returns the setting that the variable `name`, which is not a setting, was meant to be, if that setting controls access
+/// or the creation of the database.
 pub(super) fn intended_guard(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     let words = words_after_prefix(&name)?;
@@ -43,6 +44,16 @@ pub(super) fn intended_guard(name: &str) -> Option<&'static str> {
 fn is_guard(key: &str) -> bool {
     ["auth.", "tls."].iter().any(|section| key.starts_with(section))
         || SECRET_WORDS.iter().any(|(word, _)| key.contains(word))
+        || ["partition.key_rule", "storage.allow_create"].contains(&key)
+}
+
+/// Returns whether the variable `name` looks like one for the data directory. A script may pass its value to `--dir`, so it
+/// is a mistake only if `dir` is not set.
+pub(super) fn names_data_dir(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let rest = words_after_prefix(&name).unwrap_or_default().concat();
+    let place = ["database", "data"].iter().find_map(|it| rest.strip_prefix(it));
+    place == Some("") || ["dir", "directory", "folder", "path"].contains(&place.unwrap_or(&rest))
 }
 
 /// Splits a lower-case name into the words after the product's name. Returns `None` if it begins with another word.

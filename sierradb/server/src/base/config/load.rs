@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
 
-use crate::base::config::guards::intended_guard;
+use crate::base::config::guards::{intended_guard, names_data_dir};
 use crate::base::config::hints::{self, with_hint};
 use crate::base::config::keys::{self, Key};
 use crate::base::config::spelling;
@@ -75,6 +75,8 @@ pub struct LoadedSettings {
     pub config_file: Option<String>,
     /// Whether the configuration file contains only whitespace.
     pub is_config_file_empty: bool,
+    /// A variable whose name suggests that it holds the data directory.
+    pub dir_variable: Option<String>,
     /// Lines to log at level WARN.
     pub warnings: Vec<String>,
 }
@@ -110,6 +112,8 @@ pub fn load(sources: &Sources) -> Result<LoadedSettings, ConfigError> {
     }
     loaded.node_entries = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
     let environment = load_environment(&sources.environment, &mut loaded.warnings)?;
+    let mut names = sources.environment.iter().map(|(name, _)| name);
+    loaded.dir_variable = names.find(|name| names_data_dir(name)).cloned();
     let flags = load_flags(&sources.flags)?;
     let layers = [&flags, &environment, &loaded.settings];
     let own_index = layers.into_iter().find_map(|it| Some(it.get("node.index")?.value.clone()));
@@ -318,13 +322,13 @@ fn load_environment(
     Ok(found.into_iter().map(|(name, (_, setting))| (name, setting)).collect())
 }
 
-/// Fails if `variable`, which is not a setting, was meant to be one that controls access.
+/// Fails if `variable`, which is not a setting, was meant to be a guard.
 fn refuse_misspelt_guard(variable: &str) -> Result<(), ConfigError> {
     let name = variable.to_ascii_lowercase();
     let is_injected = name.split_once('_').is_some_and(|(_, rest)| is_service_link(rest));
     let Some(key) = intended_guard(variable).filter(|_| !is_injected) else { return Ok(()) };
     Err(ConfigError(format!(
-        "the environment variable {variable} is not a setting, so it would protect nothing; rename it to SIERRA_{}, or unset it",
+        "the environment variable {variable} is not a setting, so it would have no effect; rename it to SIERRA_{}, or unset it",
         key.replace('.', "_").to_ascii_uppercase()
     )))
 }

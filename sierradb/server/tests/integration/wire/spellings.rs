@@ -26,6 +26,21 @@ fn a_file_of_variables_may_have_quotes_comments_and_carriage_returns() {
 }
 
 #[test]
+fn a_misspelt_variable_does_not_lead_to_another_database() {
+    let dir = &TestDir::new();
+    let home = ("HOME", dir.to_str().unwrap());
+    for name in ["SIERRA_DATA_DIR", "SIERRADB_DIR", "SIERRA_DB_PATH", "sierra_dir"] {
+        let (_, line) =
+            refused(dir, &["--client-address", "127.0.0.1:0"], &[home, (name, "./data")]);
+        assert!(line.contains("rename it to SIERRA_DIR"), "{line}");
+    }
+    let (_, line) = refused(dir, &SERVE, &[("SIERRA_KEY_RULE", "single")]);
+    assert!(line.contains("rename it to SIERRA_PARTITION_KEY_RULE"), "{line}");
+    assert_eq!(dir.read_dir().unwrap().count(), 0);
+    Process::start(dir, &[("SIERRADB_DIR", "./data")]);
+}
+
+#[test]
 fn a_path_with_a_carriage_return_or_an_unexpanded_variable_is_not_created() {
     let dir = &TestDir::new();
     for path in ["./data\r", "data/${POD}", "nas:orders"] {
