@@ -51,7 +51,8 @@ class Scenario:
         # A pod that replaces another should have something to copy.
         # The benchmark refuses a database that has the writer's streams.
         load = ("--seconds=3", "--clients=4", "--pipeline=16")
-        self._release.tool("bench", "--server=127.0.0.1:9090", *load)
+        login = "--password-file=/etc/sierradb/secrets/password"
+        self._release.tool("bench", "--server=127.0.0.1:9090", login, *load)
         self.writer.resume()
 
     def update(self) -> None:
