@@ -150,7 +150,7 @@ pub struct DumpFilter {
     /// Print only events with this tag. If repeated, events with all of the tags
     #[arg(long, value_name = "TAG", conflicts_with = "segment")]
     pub tag: Vec<String>,
-    /// Print only events at or after this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or milliseconds since 1970
+    /// Print only events at or after this time: ISO 8601 with a zone (2024-10-18T10:30:00Z) or milliseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub since: Option<u64>,
     /// Print only events before this time, in the same format as --since

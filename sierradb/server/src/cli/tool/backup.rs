@@ -73,7 +73,7 @@ pub struct RestoreArgs {
     /// Data directory to create; it must be empty or not exist
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Restore the newest snapshot taken at or before this time: ISO 8601 (2024-10-18T10:30:00Z; UTC if it has no zone) or
+    /// Restore the newest snapshot taken at or before this time: ISO 8601 with a zone (2024-10-18T10:30:00Z) or
     /// milliseconds since 1970 [default: the newest snapshot]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
