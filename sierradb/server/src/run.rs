@@ -439,7 +439,10 @@ async fn open_store(
 }
 
 /// Opens the single-node database on a dedicated thread, which may block on the disk.
-async fn open_standalone(io: &Io, config: &Config) -> Result<(Store, String), StartError> {
+pub(crate) async fn open_standalone(
+    io: &Io,
+    config: &Config,
+) -> Result<(Store, String), StartError> {
     creation::check(io, config).await?;
     key_rule::create_data_dir(io, config).await?;
     let ((sender, receiver), rule) = (oneshot::channel(), config.key_rule);

@@ -55,7 +55,7 @@ pub enum StartError {
     )]
     ClusterName { dir: PathBuf, configured: String, actual: String },
     #[error(
-        "NO_DATABASE: data directory {dir} holds no database, and storage.allow_create is false. Check that the disk is mounted. If the data is lost, restore a backup. To create a new database, start once with storage.allow_create = true", dir = dir.display()
+        "NO_DATABASE: data directory {dir} holds no database, and storage.allow_create is false. Check that the disk is mounted. If the data is lost, restore a backup. To create a new database, run `sierradb create` as the server's user and with its --dir and --config", dir = dir.display()
     )]
     NoDatabase { dir: PathBuf },
     #[error(

@@ -6,6 +6,7 @@ use crate::base::config::parse_path;
 use crate::cli::bundle::BundleArgs;
 #[cfg(feature = "console")]
 use crate::cli::console::{self, ConsoleArgs};
+use crate::cli::create::CreateArgs;
 use crate::cli::tool::{
     BackupArgs, BenchArgs, ClusterArgs, DumpFilter, GroupArgs, ImportArgs, PingArgs, RestoreArgs,
     ServerArgs,
@@ -43,7 +44,7 @@ Examples:
       Import the output of `sierradb dump`.
   echo '{\"stream_id\":\"user-1\",\"event_name\":\"UserCreated\",\"payload\":{\"name\":\"John\"}}' | sierradb import - --source john
       Import one event. Its id is derived from the source name, so repeating the command does not store it twice.
-  sierradb dump --since 2024-10-18 --server old:9090 | sierradb import --renumber -
+  sierradb dump --since 2024-10-18Z --server old:9090 | sierradb import --renumber -
       Copy the recent events of another server, and give them new stream versions.";
 
 const BENCH_EXAMPLES: &str = "\
@@ -150,6 +151,10 @@ pub struct ServeFlags {
 pub enum Command {
     /// Run the server (the default if no subcommand is given)
     Serve(Box<ServeFlags>),
+    /// Create an empty database, for a server whose storage.allow_create is false
+    ///
+    /// Exit codes: 0 the directory holds a database, 3 the command failed.
+    Create(CreateArgs),
     /// Check the data directory of a stopped server for corruption, without changing it
     ///
     /// Exit codes: 0 sound (no problems), 1 repairable (the server repairs it at startup, without data loss), 2 damaged (data
@@ -347,6 +352,7 @@ impl Command {
             Self::Console(args) => Some(&mut args.server),
             Self::Backup(args) => (!args.check).then_some(&mut args.server),
             Self::Serve(_)
+            | Self::Create(_)
             | Self::Restore(_)
             | Self::Recover(_)
             | Self::Verify(_)

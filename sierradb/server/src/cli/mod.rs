@@ -22,6 +22,7 @@
 pub mod bundle;
 #[cfg(feature = "console")]
 mod console;
+mod create;
 pub mod flags;
 pub mod hints;
 mod known_paths;

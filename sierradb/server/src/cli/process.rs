@@ -36,7 +36,7 @@ use crate::cli::known_paths::{Content, KnownPath};
 use crate::cli::output::{EXIT_FAILED, fail};
 use crate::cli::sd_notify::{manager_socket, notify_ready};
 use crate::cli::tool::{self, ServerArgs};
-use crate::cli::{bundle, hints, offline, recover, repair};
+use crate::cli::{bundle, create, hints, offline, recover, repair};
 use crate::observe::reload::reload_on_request;
 use crate::run::run_with_ready_hook;
 use crate::serve::shared::Shared;
@@ -113,6 +113,7 @@ fn run_subcommand(command: &Command) -> ExitCode {
     let work = async {
         let io = Io::os();
         match &command {
+            Command::Create(args) => create::run_create(&io, args).await,
             Command::Verify(args) => offline::run_verify(&io, args).await,
             Command::Dump(args) => offline::run_dump(&io, args).await,
             Command::Repair(args) => repair::run_repair(&io, args).await,
