@@ -30,10 +30,6 @@ pub(crate) enum Failure {
     #[error("tidy found {count} problems (listed above)")]
     Tidy { count: usize },
     /// The public API is not compatible with the released one; each change was printed.
-    #[error(
-        "the public API is not compatible with the released crates ({count} listed above): keep the released items as they are, and add new ones instead"
-    )]
-    Api { count: usize },
     /// The load generator hit a connection error or an unexpected reply.
     #[error("failed to send requests to {addresses:?}: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },
