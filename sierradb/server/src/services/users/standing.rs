@@ -46,10 +46,13 @@ impl Standing {
         if self == Self::Known || user.name != DEFAULT_USER || !user.is_passwordless() {
             return Self::Known;
         }
+        let Some(cluster) = &config.cluster else { return Self::Anonymous };
+        // Everyone knows the token of no secret, so it counts only if the cluster admits everyone.
         let secrets = [&config.cluster_secret].into_iter().chain(&config.previous_cluster_secret);
+        let secrets = secrets.filter(|it| it.is_some() || cluster.admission.is_open);
         let mut tokens = secrets.map(|it| Password::from_setting(&join_token(it.as_deref())));
         let guess = PasswordDigest::new(password);
-        match config.cluster.is_some() && tokens.any(|token| token.matches(&guess)) {
+        match tokens.any(|token| token.matches(&guess)) {
             true => Self::Node,
             false => Self::Anonymous,
         }

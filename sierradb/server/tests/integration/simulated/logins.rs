@@ -123,6 +123,27 @@ fn a_node_without_a_password_joins_from_another_machine_by_the_secret() {
 }
 
 #[test]
+fn the_join_token_of_no_secret_counts_only_in_a_cluster_that_admits_everyone() {
+    const LOGIN: &str =
+        "AUTH default 4b792e42e26435338a875c7f394739362fa11a49099add925e87a4c5c09b73c7";
+    for (secret, is_open) in [("", false), ("cluster.secret = 'none'\n", true)] {
+        Machines::run(&[1, 1, 1, 2], async |machines| {
+            for server in 0..3 {
+                machines
+                    .start(server, &machines.founder(server, [0, 1, 2]).replace(PASSWORD, secret));
+            }
+            machines.settle().await;
+            let mut client = machines.connect(3, 0).await;
+            client.succeed(LOGIN).await;
+            match is_open {
+                true => drop(client.succeed("ECLUSTER STATUS").await),
+                false => assert_refused(&mut client, "ECLUSTER REPLACE 2", NEEDS_LOGIN).await,
+            }
+        });
+    }
+}
+
+#[test]
 fn a_server_that_has_had_a_password_starts_only_with_one_or_with_a_line_for_default() {
     Machines::run(&[1, 2], async |machines| {
         machines.run_single(PASSWORD).await;
