@@ -256,12 +256,14 @@ impl JobRun<'_> {
             }
             1 => {
                 let retry = event.transaction(event.id(), ExpectedVersion::Any)?;
-                let result = append(db, retry).await.map_err(failed)?;
-                check_equal(
-                    "retry",
-                    (result.duplicate, result.first_partition_sequence),
-                    (true, sequence),
-                )
+                let found = match append(db, retry).await {
+                    Ok(result) => Some((result.duplicate, result.first_partition_sequence)),
+                    Err(AppendError::Duplicate { .. }) => None,
+                    Err(error) => return Err(failed(error)),
+                };
+                // Content that is gone cannot be compared, so its id is refused.
+                let is_gone = event.is_erased || event.trim_age >= Some(FINAL_AGE);
+                check_equal("retry", found, (!is_gone).then_some((true, sequence)))
             }
             2 => {
                 let last = db.stream_version(PARTITION, &event.stream).await.map_err(failed)?;

@@ -176,7 +176,7 @@ fn a_continuous_backup_ends_at_once_for_a_mistake_and_warns_of_a_missing_permiss
     server.resp3().ok("ACL SETUSER saver on >pw %R~* +ebackup");
     let line = format!("backup backup --follow --server {} --user saver --password", server.addr);
     run(dir, &format!("{line} wrong")).exits(3).says("rejected the user name or password");
-    run(dir, "backup backup --follow --server a:1,b").exits(3).says("'b' is not");
+    run(dir, "backup backup --follow --server 127.0.0.1:1,b:c").exits(3).says("'b:c' is not");
 
     let line = format!("{line} pw");
     let mut tool = Process::spawn(&mut command(dir, &Vec::from_iter(line.split(' '))));

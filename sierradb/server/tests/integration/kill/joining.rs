@@ -74,7 +74,7 @@ fn rolling_restart_sets_the_cluster_secret_and_status_reports_differing_login_po
         let reply = units[0].ask(&[], &format!("ACL SETUSER {rules}"));
         assert_eq!(reply, Some(Reply::Text("OK".into())));
     }
-    units[1].logs("serves clients without a login, but node 0 requires one");
+    units[1].logs("so it refuses clients on other machines");
     let status = format!("{:?}", units[1].tool(&[], "status"));
     assert!(status.contains("the users of node 0 differ from those of node 1"), "{status}");
     assert!(status.contains("a login on node 0, but not on nodes 1 and 2"), "{status}");

@@ -23,7 +23,7 @@ fn server_log_and_cli_name_an_event_that_keeps_failing() {
 
     // The next event has never failed, so nothing may advise skipping it.
     client.call("EAPPEND order-7 E");
-    client.call("ETRIM order-7 BEFORE 1");
+    client.call("ETRIM order-7 BEFORE 1 FORCE");
     run_at(unit.client, "group list").reports("waits for an event that has failed 8 times");
 }
 

@@ -25,7 +25,7 @@ fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
     serve(&second, "EGROUP UPDATE g PAUSED yes");
     serve(&second, "EALL 0 ORDERED");
     serve(&second, "EERASE STREAM s");
-    serve(&first, "ETRIM s BEFORE 1");
+    serve(&first, "ETRIM s BEFORE 1 FORCE");
 }
 
 #[test]

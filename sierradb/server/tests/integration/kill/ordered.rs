@@ -106,7 +106,7 @@ fn after_keeps_an_effect_behind_its_cause_through_all_nodes_and_50_changes_of_le
     }
     for unit in &units {
         assert_replays(unit, 200);
-        let page = call(unit, &format!("EALL {cause} ORDERED REV WITHPOSITION"));
+        let page = call(unit, &format!("EALL {cause} ORDERED REV WITHPOSITION COUNT 100"));
         let names = |page: &Reply| {
             Vec::from_iter(
                 page.list("events").iter().map(|it| it.text("event_name").parse::<u64>().unwrap()),

@@ -185,7 +185,6 @@ fn guide() -> String {
 fn the_guide_warns_of_known_pitfalls() {
     // All terms of a warning must appear in the same paragraph of the guide. Each paragraph is a single line.
     let warnings = [
-        ["erased", "write id", "repeated: true"],
         ["insufficient funds", "repeat", "EGET"],
         ["order", "clock", "change of leader"],
         ["EGROUP WAIT", "BLOCK", "timeout"],

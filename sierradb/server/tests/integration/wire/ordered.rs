@@ -63,7 +63,7 @@ fn ordered_read_returns_sequential_appends_in_order_for_any_page_size_and_after_
     client.call(&format!("EMAPPEND {KEY} a 60 b 61 a 62"));
     append_chain(&mut client, 63..120, |_| 10);
     assert_replays(&mut client, 120);
-    assert_eq!(numbers(&server.connect().call("EALL 0 ORDERED")), Vec::from_iter(0..100), "RESP2");
+    assert_eq!(numbers(&server.connect().call("EALL 0 ORDERED")), Vec::from_iter(0..120), "RESP2");
     let none = client.call("EALL 0 ORDERED COUNT 0");
     assert_eq!((numbers(&none), get(&none, "has_more")), (vec![], Value::Boolean(true)));
     assert_eq!(read_rest(&mut client, &mut cursor, 50), Vec::from_iter(0..120));
