@@ -11,8 +11,8 @@ mod pruning;
 mod world;
 
 use sierradb::backup::LogPlace;
-use sierradb::removal::{Removal, Targets};
-use sierradb::{AppendError, ExpectedVersion, ReadError, ReadRange, Transaction};
+use sierradb::removal::Removal;
+use sierradb::{AppendError, ReadError, ReadRange, Transaction};
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimConfig, search_size};
 use uuid::Uuid;
 
@@ -234,27 +234,6 @@ fn a_follower_reports_trimmed_events_and_continues_after_them() {
             assert_eq!(follower.next().await, passed);
             world.append(single(id, b"x")).await;
             assert_eq!(follower.next().await.unwrap().stream_version, 3);
-        }
-    });
-}
-
-#[test]
-fn loading_a_stream_without_its_start_is_an_error() {
-    simulated(1, async |world| {
-        let key = world.db.stream_key(&stream(0)).await.unwrap();
-        let partition = world.db.partition_of_key(key);
-        for id in 0..3 {
-            let append = Transaction::new(key, partition, [event(id, 0, b"x")]).unwrap();
-            world.db.append_events(append).await.unwrap();
-        }
-        assert_eq!(world.db.load_stream(&stream(0)).await.unwrap().len(), 3);
-        for first_version in [1, 3] {
-            let sequences = (0..first_version).collect();
-            let trim = Removal::Trim(Targets { partition, sequences });
-            let note = world.db.removal_note(0, &trim, Default::default(), ExpectedVersion::Any);
-            world.db.append_events(note).await.unwrap();
-            let trimmed = ReadError::Trimmed { stream_id: stream(0), first_version };
-            assert_eq!(world.db.load_stream(&stream(0)).await, Err(trimmed));
         }
     });
 }

@@ -229,7 +229,16 @@ impl Client<'_> {
         let line = format!("ETRIM {} BEFORE {before} PARTITION_KEY {}", stream.name, stream.key);
         let floors = self.world.acknowledged_removals();
         let permit = RemovalPermit::Trim(stream.id.clone(), before);
-        let Some(reply) = self.send_removal(&line, permit).await? else { return Ok(()) };
+        let mut reply = self.send_removal(&line, permit.clone()).await?;
+        // The groups of other roles may not have reached these events.
+        if matches!(&reply, Some(Value::Error { text, .. }) if text.contains("these consumer groups"))
+        {
+            self.env.ctx.count("forget: trims held by groups");
+            let forced =
+                format!("ETRIM {} BEFORE {before} FORCE PARTITION_KEY {}", stream.name, stream.key);
+            reply = self.send_removal(&forced, permit).await?;
+        }
+        let Some(reply) = reply else { return Ok(()) };
         let (first, events) =
             (reply.number::<u64>().unwrap_or(u64::MAX), stream.stored_events(self.world));
         let is_right = (before..=events.len() as u64).contains(&first)
