@@ -72,7 +72,7 @@ class Moves(ServerTestCase):
         self.client = self.connect(self.url)
 
     def move(self) -> None:
-        lines = self.tool("dump", self.server_option).splitlines()
+        lines = self.tool("dump", "--no-trims", self.server_option).splitlines()
         # Without the mark, an erased event is imported as SierraDB 0.6.0 imported it.
         events = [json.loads(line) | {"erased": False} for line in lines]
         kept = [json.dumps(it) for it in events if it["stream_id"] != "noise"]

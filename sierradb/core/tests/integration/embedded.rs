@@ -513,14 +513,15 @@ fn loading_a_stream_without_its_start_is_an_error() {
     let db = small().open(dir.path()).unwrap();
     let events = ["a", "b", "c"].map(|it| EventData::new("E", it));
     wait(db.append_expecting(&user(), ExpectedVersion::Empty, events)).unwrap();
-    wait(db.enable_feature(sierradb::Feature::Trim)).unwrap();
+    wait(db.require_features(sierradb::Feature::Trim.into())).unwrap();
+    wait(db.record_feature(sierradb::Feature::Trim)).unwrap();
     let partition = db.partition_of_key(key_of("user-123"));
     let bucket = partition.get() % db.bucket_count();
     for first_version in [1, 3] {
         let trim = Removal::Trim(Targets { partition, sequences: (0..first_version).collect() });
         let note = db.removal_note(bucket, &trim, bytes::Bytes::new(), ExpectedVersion::Any);
         wait(db.append_events(note)).unwrap();
-        let trimmed = sierradb::ReadError::Trimmed { stream_id: user(), first_version };
+        let trimmed = ReadError::Trimmed { stream_id: user(), first_version };
         assert_eq!(wait(db.load_stream(&user())), Err(trimmed));
     }
 }

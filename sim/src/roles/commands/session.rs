@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AnyCommand, AppendEvent, Command, ERead, Memory, ReadSources, table,
+    AnyCommand, AppendEvent, Command, ERead, Memory, ReadSources, Topic, table,
 };
 use sierradb_protocol::{ErrorCode, Filter, Refusal, Value};
 use uuid::Uuid;
@@ -113,6 +113,14 @@ fn lists_keyword_as_stream(command: &AnyCommand) -> bool {
         return false;
     };
     list.sources.iter().skip(1).any(|it| it.stream_id.as_bytes().iter().all(u8::is_ascii_uppercase))
+}
+
+/// Returns whether `command` is a `SUBSCRIBE` with a pattern in place of a stream id. No role creates an id that ends in `*`.
+fn subscribes_to_pattern(command: &AnyCommand) -> bool {
+    let Some(Command::Subscribe(channels)) = command.as_base() else { return false };
+    channels
+        .iter()
+        .any(|it| matches!(&it.topic, Topic::Stream(id, _) if id.as_bytes().ends_with(b"*")))
 }
 
 impl Client<'_> {
@@ -254,6 +262,7 @@ impl Client<'_> {
         }
         if MISTAKES.iter().any(|it| pending.request == split_args(it))
             || pending.command.as_ref().is_ok_and(lists_keyword_as_stream)
+            || pending.command.as_ref().is_ok_and(subscribes_to_pattern)
         {
             let is_refused =
                 matches!(reply.value, Value::Error { code: ErrorCode::InvalidArg, .. })

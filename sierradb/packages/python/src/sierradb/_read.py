@@ -82,9 +82,9 @@ class StreamPager(Pager):
         span = ("-", self._next, "REV") if self._backward else (self._next, "+")
         options = (*span, "COUNT", limits.PAGE_EVENTS)
         page = await scan(self._client, self._key, self._stream, options, Row._fields)
-        if self._follow and self._next and not (page[b"events"] or self._partition_key):
-            if await is_hidden(self._client, self._key, self._stream):
-                page[b"ahead"] = 0  # the server has looked at the stream of another key
+        is_unchecked = self._follow and self._next and not (page[b"events"] or self._partition_key)
+        if is_unchecked and await is_hidden(self._client, self._key, self._stream):
+            page[b"ahead"] = 0  # the server has looked at the stream of another key
         if self._follow and b"ahead" in page:
             raise Invalid(
                 f"the next version of stream {self._stream!r} is {page[b'ahead']}, so following "
