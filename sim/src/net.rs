@@ -59,8 +59,9 @@ impl TurmoilNet {
     fn wrap(&self, stream: TcpStream) -> io::Result<TurmoilStream> {
         let (mut local, peer) = (stream.local_addr()?, stream.peer_addr()?);
         // Simulated clients are also operators, so a server sees them on its own machine, as through an SSH tunnel. Other
-        // servers stay on other machines, and so need a login or the secret to join.
-        let is_client = || turmoil::reverse_lookup(peer.ip()).is_some_and(|it| it.starts_with('c'));
+        // servers (`n1` and so on) stay on other machines, and so need a login or the secret to join.
+        let is_client =
+            || turmoil::reverse_lookup(peer.ip()).is_some_and(|it| !it.starts_with('n'));
         if local.port() == PORT && is_client() {
             local.set_ip(peer.ip());
         }

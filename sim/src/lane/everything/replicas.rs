@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use sierradb_protocol::Value;
 use sierradb_protocol::command::{Command, ECluster};
 
 use super::audit::AuditClient;
@@ -26,7 +27,10 @@ pub(super) async fn compare(ctx: &RunContext) -> CheckResult {
     let (fleet, members) = (&ctx.fleet, ctx.fleet.with_status(MemberStatus::Member));
     for machine in members.iter().filter(|it| fleet.machine(**it).has_bit_rot.get()) {
         let mut client = AuditClient::connect_to(ctx, *machine).await?;
-        client.request(Command::ECluster(ECluster::ScrubNow)).await?;
+        let reply = client.request(Command::ECluster(ECluster::ScrubNow)).await?;
+        require(!matches!(reply, Value::Error { .. }), "segments-equal", "scrub", || {
+            format!("the request for a scrub got {reply:?}")
+        })?;
     }
     for bucket in 0..ctx.world.buckets {
         for waited_s in 0.. {
