@@ -469,7 +469,7 @@ fn describe_access(access: &AccessNotes) -> String {
     let login = match RestoredAccess::of(access) {
         RestoredAccess::AsStored => "Backups do not include auth.password and auth.users.",
         RestoredAccess::LocalOnly => {
-            "The database needs a login: the restored server refuses clients on other machines until you set auth.password."
+            "The database may need a login: the restored server refuses clients on other machines until you set auth.password."
         }
         RestoredAccess::Open => {
             "The restored server requires no login until you set auth.password."

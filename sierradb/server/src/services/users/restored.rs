@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use sierradb::backup::{AccessFile, AccessNotes};
+use sierradb::repair::LOST_EVENT_NAME;
 use sierradb_io::Io;
 
 use super::document::FILE_HEADER;
@@ -33,10 +34,17 @@ impl RestoredAccess {
     pub(crate) fn of(notes: &AccessNotes) -> Self {
         match newest_lines(&notes.users).is_some_and(|it| it.contains_key(DEFAULT_USER)) {
             true => Self::AsStored,
-            false if is_login_required(&notes.features) => Self::LocalOnly,
+            false if may_need_login(notes) => Self::LocalOnly,
             false => Self::Open,
         }
     }
+}
+
+/// Returns whether the backup records that a login is needed, or corruption may hide that record.
+fn may_need_login(notes: &AccessNotes) -> bool {
+    let is_lost =
+        notes.users.iter().chain(&notes.features).any(|it| it.event_name == LOST_EVENT_NAME);
+    is_login_required(&notes.features) || notes.is_incomplete || is_lost
 }
 
 /// Returns the files that a restored directory needs for the access rules at the end of its backup.
@@ -47,7 +55,7 @@ pub(crate) fn restored_files(notes: &AccessNotes) -> Vec<AccessFile> {
         lines.flat_map(|line| [line, "\n"]).collect::<String>()
     });
     vec![
-        USERS_CLOSED.as_file(is_login_required(&notes.features)),
+        USERS_CLOSED.as_file(may_need_login(notes)),
         USERS_NEW.as_file(users.is_some()),
         AccessFile { name: FILE_NAME, text: users },
     ]

@@ -289,3 +289,21 @@ fn a_restore_of_any_moment_has_the_newest_users_and_need_for_a_login() {
         }
     }
 }
+
+#[test]
+fn a_restore_that_has_lost_the_record_of_the_login_serves_only_its_machine() {
+    let dir = &TestDir::new();
+    let settings = [ONE_SMALL_LOG.as_slice(), &[("SIERRA_AUTH_PASSWORD", "pw")]].concat();
+    let server = Process::start(dir, &settings);
+    let mut client = server.connect();
+    client.ok("AUTH pw");
+    // Each backup makes the server write what it has to record.
+    for _ in 0..2 {
+        client.call("EAPPEND order-1 Placed");
+        done(dir, &format!("backup mirror --password pw --server {}", server.addr));
+    }
+    corrupt(&dir.join("mirror"), b"login-required");
+    done(dir, "restore mirror restored/data --accept-hole");
+    let restored = Process::start(&dir.join("restored"), &ONE_SMALL_LOG);
+    assert!(restored.log().contains("refuses clients on other machines"));
+}
