@@ -19,6 +19,7 @@ mod pages;
 mod post_fault;
 mod reads;
 mod removals;
+mod repeats;
 mod replies;
 mod session;
 mod sharing;
@@ -89,6 +90,8 @@ enum StepKind {
     Settings,
     /// Stalls in the middle of large requests, once all other clients have ended.
     Uploads,
+    /// Runs libraries that repeat their appends after a timeout, on a separate server.
+    Repeats,
 }
 
 /// The optional step kinds and their relative weights. Each simulation uses a random subset.
@@ -125,8 +128,12 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
         let kind = pick(rng, &kinds);
         add(rng, faults_ms.min(faults_ms * nth / STEPS.0), kind);
     }
-    for (kind, one_in) in [(StepKind::CatchUp, 1), (StepKind::Uploads, 8), (StepKind::Settings, 6)]
-    {
+    for (kind, one_in) in [
+        (StepKind::CatchUp, 1),
+        (StepKind::Uploads, 8),
+        (StepKind::Settings, 6),
+        (StepKind::Repeats, 3),
+    ] {
         if super::draw_rare(rng, spec, one_in) {
             add(rng, faults_ms, kind);
         }
@@ -157,6 +164,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
         match step.kind {
             StepKind::Settings => client.test_other_settings(rng).await?,
             StepKind::Uploads => post_fault::stall_uploads(env, rng).await?,
+            StepKind::Repeats => repeats::check(env, rng.next_u64())?,
             kind => client.step(kind, rng).await?,
         }
     }

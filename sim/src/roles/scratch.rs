@@ -73,6 +73,17 @@ impl Client {
         self.0.next().await.map_err(scratch_violation)
     }
 
+    /// Sends requests together, and returns their replies.
+    pub(super) async fn pipeline(&mut self, lines: &[String]) -> CheckResult<Vec<Value>> {
+        let requests = Vec::from_iter(lines.iter().map(|it| split_args(it)));
+        self.0.send(&requests).await.map_err(scratch_violation)?;
+        let mut replies = Vec::new();
+        for _ in lines {
+            replies.push(self.0.next().await.map_err(scratch_violation)?);
+        }
+        Ok(replies)
+    }
+
     /// Sends a request that must succeed.
     pub(super) async fn request_ok(&mut self, line: &str) -> CheckResult<Value> {
         match self.request(line).await? {

@@ -15,6 +15,7 @@
 //! - A connection waits only for older connections, so waits have no cycle.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,9 +27,6 @@ use crate::base::mutex::lock;
 
 /// How long a repeat is expected. redis-py gives up after about this time.
 pub(crate) const REPEAT_WINDOW: Duration = Duration::from_secs(60);
-
-/// How long appends whose stream has moved on are kept for a connection that is still logging in.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
 /// The most event ids that are kept for ended connections. The oldest are forgotten first.
 const ABANDONED_IDS_MAX: usize = 1 << 17;
@@ -48,17 +46,21 @@ pub(crate) struct AbandonedAppends {
     /// The last time at which the client was known to be connected.
     pub(crate) open_at: Mono,
     pub(crate) ended_at: Mono,
+    /// When the first attempt ended, if this connection was itself a repeat. Otherwise `ended_at`.
+    pub(crate) first_ended_at: Mono,
+    /// Whether the client has waited so long for a reply that it probably closed for that reason.
+    pub(crate) has_timed_out: bool,
     /// Set once a later event was found in the stream. Only the connection that replaced this one may then take the ids.
     pub(crate) is_superseded: AtomicBool,
 }
 
-/// What the oldest unanswered append of a connection meets when it is about to start.
-pub(crate) enum Precedent {
-    None,
-    /// Equal appends of older connections are unanswered. Each signal fires once one is answered or abandoned.
-    Unanswered(Vec<Shutdown>),
-    /// The client has closed this connection, and its repeat has already started.
-    Repeated,
+/// The generated id of one abandoned event.
+#[derive(Debug, Clone)]
+pub(crate) struct AbandonedId {
+    pub(crate) event_id: Uuid,
+    pub(crate) appends: Arc<AbandonedAppends>,
+    /// The numbers of all ids of `appends`.
+    numbers: Range<u64>,
 }
 
 /// The connection that is about to start an append.
@@ -85,15 +87,16 @@ struct Tables {
     /// The first appends of recent connections, each with the time at which its connection was accepted.
     openings: VecDeque<(Fingerprint, Mono)>,
     /// The ids that no repeat has taken. They are numbered consecutively, so that equal requests get them in order.
-    abandoned: BTreeMap<(Fingerprint, u64), (Uuid, Arc<AbandonedAppends>)>,
+    abandoned: BTreeMap<(Fingerprint, u64), AbandonedId>,
     /// The origins of `abandoned`, oldest first, each with the number of its first id.
     connections: VecDeque<(u64, Arc<AbandonedAppends>)>,
     next_number: u64,
 }
 
 impl LostReplies {
-    /// Registers the oldest unanswered append of a connection, until [`Self::unregister`].
-    pub(crate) fn register(&self, request: Fingerprint, sender: Sender) -> Precedent {
+    /// Registers the oldest unanswered append of a connection, until [`Self::unregister`]. Returns true if the client has
+    /// closed this connection, and its repeat has already started.
+    pub(crate) fn register(&self, request: Fingerprint, sender: Sender) -> bool {
         let mut tables = lock(&self.tables);
         tables.unanswered.entry((request, sender.client_id)).or_default();
         if let Some(open_at) = sender.closed_after
@@ -101,22 +104,26 @@ impl LostReplies {
                 tables.openings.iter().position(|it| it.0 == request && it.1 > open_at)
         {
             tables.openings.remove(at);
-            return Precedent::Repeated;
+            return true;
         }
-        let Some(since) = sender.new_since else { return Precedent::None };
-        let older = tables.unanswered.range_mut((request, 0)..(request, sender.client_id));
-        let signals: Vec<_> =
-            older.map(|(_, signal)| signal.get_or_insert_with(Shutdown::new).clone()).collect();
-        if !signals.is_empty() {
-            return Precedent::Unanswered(signals);
-        }
-        if tables.first_abandoned(request).is_none() {
+        if let Some(since) = sender.new_since
+            && tables.unanswered.range((request, 0)..(request, sender.client_id)).next().is_none()
+            && tables.first_abandoned(request, 0).is_none()
+        {
             if tables.openings.len() == OPENINGS_MAX {
                 tables.openings.pop_front();
             }
             tables.openings.push_back((request, since));
         }
-        Precedent::None
+        false
+    }
+
+    /// Returns a signal of the latest older connection that has registered `request`. It fires once that is answered or abandoned.
+    pub(crate) fn older_attempt(&self, request: Fingerprint, client_id: u64) -> Option<Shutdown> {
+        let mut tables = lock(&self.tables);
+        let (_, signal) =
+            tables.unanswered.range_mut((request, 0)..(request, client_id)).next_back()?;
+        Some(signal.get_or_insert_with(Shutdown::new).clone())
     }
 
     pub(crate) fn unregister(&self, request: Fingerprint, client_id: u64) {
@@ -128,63 +135,71 @@ impl LostReplies {
     pub(crate) fn abandon(&self, appends: AbandonedAppends) {
         let (mut tables, appends) = (lock(&self.tables), Arc::new(appends));
         let first = tables.next_number;
-        for ((request, event_id), number) in appends.ids.iter().zip(first..) {
-            tables.abandoned.insert((*request, number), (*event_id, Arc::clone(&appends)));
-        }
         tables.next_number += appends.ids.len() as u64;
+        let numbers = first..tables.next_number;
+        for (&(request, event_id), number) in appends.ids.iter().zip(first..) {
+            let id =
+                AbandonedId { event_id, appends: Arc::clone(&appends), numbers: numbers.clone() };
+            tables.abandoned.insert((request, number), id);
+        }
         tables.connections.push_back((first, Arc::clone(&appends)));
         tables.expire(appends.ended_at);
         self.has_abandoned.store(true, Ordering::Release);
     }
 
-    /// Returns the first id that a repeat of `request` would get, and the appends that it belongs to.
+    /// Returns the appends that `request` may repeat, and the first id that it would get. Several connections can have
+    /// abandoned equal requests, so it prefers the appends that `is_own` accepts, and then those that are not superseded.
     pub(crate) fn find(
         &self,
         request: Fingerprint,
         now: Mono,
-    ) -> Option<(Uuid, Arc<AbandonedAppends>)> {
+        is_own: impl Fn(&Arc<AbandonedAppends>) -> bool,
+    ) -> Option<AbandonedId> {
         if !self.has_abandoned.load(Ordering::Acquire) {
             return None;
         }
         let mut tables = lock(&self.tables);
         tables.expire(now);
-        while let Some((_, appends)) = tables.first_abandoned(request)
-            && appends.is_superseded.load(Ordering::Acquire)
-            && now.since(appends.ended_at) > HANDSHAKE_TIME
-            && let Some(at) = tables.connections.iter().position(|it| Arc::ptr_eq(&it.1, appends))
-        {
-            tables.forget(at);
-        }
         self.has_abandoned.store(!tables.abandoned.is_empty(), Ordering::Release);
-        tables.first_abandoned(request).cloned()
+        let next = |last: &&AbandonedId| tables.first_abandoned(request, last.numbers.end);
+        let all = || std::iter::successors(tables.first_abandoned(request, 0), next);
+        let is_current = |it: &&AbandonedId| !it.appends.is_superseded.load(Ordering::Acquire);
+        all().find(|it| is_own(&it.appends)).or_else(|| all().find(is_current)).cloned()
     }
 
-    /// Takes the `count` ids of one abandoned `request`. Returns none if another repeat has just taken them.
-    pub(crate) fn take(&self, request: Fingerprint, count: usize) -> Vec<Uuid> {
+    /// Takes the `count` ids of one `request` of the connection that has abandoned `first`. Returns none if another repeat
+    /// has just taken them.
+    pub(crate) fn take(
+        &self,
+        request: Fingerprint,
+        first: &AbandonedId,
+        count: usize,
+    ) -> Vec<Uuid> {
         let mut tables = lock(&self.tables);
-        let ids = tables.abandoned.extract_if((request, 0)..=(request, u64::MAX), |_, _| true);
-        ids.take(count).map(|(_, (event_id, _))| event_id).collect()
+        let range = (request, first.numbers.start)..(request, first.numbers.end);
+        tables
+            .abandoned
+            .extract_if(range, |_, _| true)
+            .take(count)
+            .map(|it| it.1.event_id)
+            .collect()
     }
 }
 
 impl Tables {
-    fn first_abandoned(&self, request: Fingerprint) -> Option<&(Uuid, Arc<AbandonedAppends>)> {
-        self.abandoned.range((request, 0)..=(request, u64::MAX)).next().map(|(_, it)| it)
+    fn first_abandoned(&self, request: Fingerprint, start: u64) -> Option<&AbandonedId> {
+        self.abandoned.range((request, start)..=(request, u64::MAX)).next().map(|(_, it)| it)
     }
 
     fn expire(&mut self, now: Mono) {
         while self.connections.front().is_some_and(|(first, appends)| {
             now.since(appends.ended_at) > REPEAT_WINDOW
                 || self.next_number - first > ABANDONED_IDS_MAX as u64
-        }) {
-            self.forget(0);
-        }
-    }
-
-    fn forget(&mut self, at: usize) {
-        let Some((first, appends)) = self.connections.remove(at) else { return };
-        for ((request, _), number) in appends.ids.iter().zip(first..) {
-            self.abandoned.remove(&(*request, number));
+        }) && let Some((first, appends)) = self.connections.pop_front()
+        {
+            for ((request, _), number) in appends.ids.iter().zip(first..) {
+                self.abandoned.remove(&(*request, number));
+            }
         }
     }
 }
@@ -198,16 +213,24 @@ mod tests {
     fn abandon(table: &LostReplies, request: Fingerprint, count: usize) {
         let ids = (0..count).map(|nth| (request, Uuid::from_u128(nth as u128))).collect();
         let is_superseded = AtomicBool::new(false);
-        table.abandon(AbandonedAppends { ids, open_at: Mono(0), ended_at: Mono(0), is_superseded });
+        table.abandon(AbandonedAppends {
+            ids,
+            open_at: Mono(0),
+            ended_at: Mono(0),
+            first_ended_at: Mono(0),
+            has_timed_out: false,
+            is_superseded,
+        });
     }
 
     #[test]
     fn abandoned_ids_are_taken_once_and_in_order_until_they_expire() {
         let table = LostReplies::default();
         abandon(&table, REQUEST, 3);
-        assert_eq!(table.take(REQUEST, 2), [0, 1].map(Uuid::from_u128));
-        assert_eq!(table.find(REQUEST, Mono(0) + REPEAT_WINDOW).unwrap().0, Uuid::from_u128(2));
-        assert!(table.find(REQUEST, Mono(1) + REPEAT_WINDOW).is_none());
+        let find = |now| table.find(REQUEST, now, |_| false);
+        assert_eq!(table.take(REQUEST, &find(Mono(0)).unwrap(), 2), [0, 1].map(Uuid::from_u128));
+        assert_eq!(find(Mono(0) + REPEAT_WINDOW).unwrap().event_id, Uuid::from_u128(2));
+        assert!(find(Mono(1) + REPEAT_WINDOW).is_none());
     }
 
     #[test]
@@ -215,7 +238,7 @@ mod tests {
         let table = LostReplies::default();
         abandon(&table, REQUEST, 1);
         abandon(&table, Fingerprint(8), ABANDONED_IDS_MAX);
-        assert!(table.find(REQUEST, Mono(0)).is_none());
+        assert!(table.find(REQUEST, Mono(0), |_| true).is_none());
         assert_eq!(lock(&table.tables).abandoned.len(), ABANDONED_IDS_MAX);
     }
 }

@@ -106,7 +106,7 @@ impl Client<'_> {
                 self.send().await;
                 self.disconnect()?;
             }
-            StepKind::Settings | StepKind::Uploads => {}
+            StepKind::Settings | StepKind::Uploads | StepKind::Repeats => {}
         }
         self.flush().await
     }

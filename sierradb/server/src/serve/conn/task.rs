@@ -111,7 +111,7 @@ impl ConnectionTask {
         let received = self.received;
         for _ in 0..ROUNDS_PER_WAKE.get() {
             if let Some(repeats) = self.session.repeats()
-                && self.connection.decoder().buffered_bytes() > 0
+                && (repeats.is_waiting() || self.connection.decoder().buffered_bytes() > 0)
             {
                 repeats.probe(|| self.connection.is_peer_closed());
             }

@@ -13,9 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use sierradb::{EventRecord, ReadError, ReadRange, Subject};
-use sierradb_io::{Fut, Mono, Shutdown, site};
+use sierradb_io::{Fut, Mono, site};
 use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
@@ -24,7 +23,7 @@ use super::fingerprint::{self, FieldHasher};
 use crate::base::clients::Client;
 use crate::base::ids::IdGenerator;
 use crate::base::lost_replies::{
-    AbandonedAppends, Fingerprint, LostReplies, Precedent, REPEAT_WINDOW, Sender,
+    AbandonedAppends, AbandonedId, Fingerprint, LostReplies, REPEAT_WINDOW, Sender,
 };
 use crate::data::store::Store;
 use crate::serve::handler::Target;
@@ -79,10 +78,18 @@ pub(crate) struct RepeatTracker {
     repeated: Option<Arc<AbandonedAppends>>,
     /// The abandoned appends whose stream was last looked up.
     checked: Option<Arc<AbandonedAppends>>,
+    /// When the first append began to wait for equal ones of older connections.
+    waits_since: Option<Mono>,
+    /// When the earliest of the connections that this one repeats has ended.
+    first_ended_at: Option<Mono>,
     has_appended: bool,
     has_replied: bool,
+    /// Whether the first append of this connection, or the pipeline that it belongs to, is still unanswered.
+    is_first_call: bool,
     /// The last time at which the client was known to be connected.
     open_at: Mono,
+    /// `open_at` when the oldest unanswered append was registered.
+    asked_at: Mono,
     is_closed: bool,
     /// Whether the client has closed, and a newer connection is already running these requests.
     is_replaced: bool,
@@ -109,9 +116,13 @@ impl RepeatTracker {
             spare: Vec::new(),
             repeated: None,
             checked: None,
+            waits_since: None,
+            first_ended_at: None,
             has_appended: false,
             has_replied: false,
+            is_first_call: true,
             open_at: now,
+            asked_at: now,
             is_closed: false,
             is_replaced: false,
         }
@@ -125,11 +136,16 @@ impl RepeatTracker {
         !self.unanswered.is_empty()
     }
 
+    /// Whether the first append waits for equal ones of older connections.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.waits_since.is_some() && !self.has_appended
+    }
+
     /// Asks `is_peer_closed`, unless its last answer is recent. Call it before requests start or replies are written.
     pub(crate) fn probe(&mut self, is_peer_closed: impl FnOnce() -> bool) {
         let now = self.shared.io.clock().now();
-        let is_first_reply = self.has_unanswered() && !self.has_replied;
-        if !self.is_closed && (is_first_reply || now.since(self.open_at) >= PROBE_INTERVAL) {
+        let is_first_call = self.is_waiting() || self.has_unanswered() && !self.has_replied;
+        if !self.is_closed && (is_first_call || now.since(self.open_at) >= PROBE_INTERVAL) {
             self.is_closed = is_peer_closed();
             if !self.is_closed {
                 self.open_at = now;
@@ -157,31 +173,32 @@ impl RepeatTracker {
             return Admission::Start;
         };
         if self.registered.is_none() {
-            match self.register(request) {
-                Precedent::None => {}
-                Precedent::Unanswered(signals) => return Admission::After(self.wait_for(signals)),
-                Precedent::Repeated => self.is_replaced = true,
-            }
+            self.is_replaced |= self.register(request);
         }
+        // If the client has given up on a request that still waits, the ids belong to its next attempt.
+        self.is_replaced |= self.is_closed && self.is_waiting();
         if self.is_replaced {
             self.shared.io.mark(site!("repeats.overtaken"));
             return Admission::Refuse(Refusal::RepeatedElsewhere);
         }
-        if let Some((first_id, appends)) = self.table().find(request, now) {
-            let is_same = |known: &Option<_>| known.iter().any(|it| Arc::ptr_eq(it, &appends));
-            let is_last = !appends.is_superseded.load(Ordering::Acquire);
-            if is_same(&self.repeated)
-                || self.follows_timeout(&appends)
-                || (is_last && is_same(&self.checked))
+        // Equal requests may swap their ids, so nobody takes any before its own first attempt has left them in the table.
+        if !self.has_appended
+            && let Some(wait) = self.wait_for_older_attempts(request, now)
+        {
+            return Admission::After(wait);
+        }
+        match self.table().find(request, now, |it| self.is_repeat_of(it)) {
+            Some(first)
+                if self.is_repeat_of(&first.appends)
+                    || self.checked.iter().any(|it| Arc::ptr_eq(it, &first.appends)) =>
             {
-                self.repeated = Some(appends);
-                self.reuse_ids(request, count, command, target, slot);
-            } else if is_last {
-                self.checked = Some(Arc::clone(&appends));
-                if let Some(check) = self.check_last(command, target, first_id, appends) {
-                    return Admission::After(check);
-                }
+                self.reuse_ids((request, first), count, command, target, slot);
             }
+            Some(first) if let Some(check) = self.check_last(command, target, &first) => {
+                self.checked = Some(first.appends);
+                return Admission::After(check);
+            }
+            _ => {}
         }
         (self.has_appended, self.starting) = (true, Some(request));
         ids.recorded = Some(std::mem::take(&mut self.spare));
@@ -218,9 +235,10 @@ impl RepeatTracker {
             return;
         }
         self.forget_before(slot);
+        self.is_first_call &= self.has_unanswered();
         self.unregister();
         match self.unanswered.front() {
-            Some(oldest) => drop(self.register(oldest.request)),
+            Some(oldest) => _ = self.register(oldest.request),
             None => self.unanswered.shrink_to(64),
         }
     }
@@ -229,8 +247,8 @@ impl RepeatTracker {
         while self.unanswered.pop_front_if(|it| it.slot < slot).is_some() {}
     }
 
-    fn register(&mut self, request: Fingerprint) -> Precedent {
-        self.registered = Some(request);
+    fn register(&mut self, request: Fingerprint) -> bool {
+        (self.registered, self.asked_at) = (Some(request), self.open_at);
         let sender = Sender {
             client_id: self.client.id,
             new_since: (!self.has_appended).then_some(self.client.since),
@@ -245,32 +263,37 @@ impl RepeatTracker {
         }
     }
 
-    fn wait_for(&self, signals: Vec<Shutdown>) -> Fut<'static, ()> {
+    /// Returns a wait until older connections have finished `request`, unless none has it, or this one has waited long enough.
+    fn wait_for_older_attempts(
+        &mut self,
+        request: Fingerprint,
+        now: Mono,
+    ) -> Option<Fut<'static, ()>> {
+        let signal = self.table().older_attempt(request, self.client.id)?;
+        let left = REPEAT_WINDOW.saturating_sub(now.since(*self.waits_since.get_or_insert(now)));
         let io = self.shared.io.clone();
         io.mark(site!("repeats.awaits_first"));
-        Box::pin(async move {
-            let all = join_all(signals.iter().map(Shutdown::cancelled));
-            io.timeout(REPEAT_WINDOW, all).await;
-        })
+        let wait = async move { _ = io.timeout(left, signal.cancelled()).await };
+        (!left.is_zero()).then(|| Box::pin(wait) as Fut<'static, ()>)
     }
 
-    /// Whether this connection has evidently replaced the one of `appends` after a timeout. Its requests are then
-    /// repeats, even if other writers have appended in between.
-    fn follows_timeout(&self, appends: &AbandonedAppends) -> bool {
-        let AbandonedAppends { open_at, ended_at, .. } = *appends;
-        !self.has_appended
-            && ended_at.since(open_at) >= REPLY_TIMEOUT_MIN
-            && (open_at..=ended_at + RECONNECT_TIME).contains(&self.client.since)
+    /// Whether this connection evidently repeats `appends`, even if other writers have appended in between.
+    fn is_repeat_of(&self, appends: &Arc<AbandonedAppends>) -> bool {
+        let AbandonedAppends { open_at, ended_at, has_timed_out, .. } = **appends;
+        let follows_at_once = (open_at..=ended_at + RECONNECT_TIME).contains(&self.client.since);
+        // An attempt in between may have ended before it had started all requests of the pipeline.
+        let is_earlier_attempt = self.first_ended_at.is_some_and(|it| ended_at >= it);
+        self.repeated.iter().any(|it| Arc::ptr_eq(it, appends))
+            || self.is_first_call && has_timed_out && (follows_at_once || is_earlier_attempt)
     }
 
-    /// Returns work that marks `appends` as superseded if the stream has moved on, because an equal request may then be meant as a
+    /// Returns work that marks the appends of `first` as superseded if the stream has moved on, because an equal request may then be meant as a
     /// new event, as in "switched on, off, and on again".
     fn check_last(
         &self,
         command: &mut AnyCommand,
         target: &mut Target,
-        first_id: Uuid,
-        appends: Arc<AbandonedAppends>,
+        first: &AbandonedId,
     ) -> Option<Fut<'static, ()>> {
         let mut stream_id = None;
         fingerprint::for_each_event(command, target, |event| {
@@ -285,6 +308,7 @@ impl RepeatTracker {
             return None;
         };
         let (shared, stream_id) = (Arc::clone(&self.shared), stream_id?);
+        let (first_id, appends) = (first.event_id, Arc::clone(&first.appends));
         Some(Box::pin(async move {
             let check = has_moved_on(&shared.database, partition, stream_id, first_id, &appends);
             // If the read fails, the append probably fails too, and its repeat needs the ids.
@@ -296,14 +320,17 @@ impl RepeatTracker {
 
     fn reuse_ids(
         &mut self,
-        request: Fingerprint,
+        (request, first): (Fingerprint, AbandonedId),
         count: usize,
         command: &mut AnyCommand,
         target: &mut Target,
         slot: u64,
     ) {
         self.shared.io.mark(site!("repeats.recognised"));
-        let mut ids = self.table().take(request, count).into_iter();
+        let mut ids = self.table().take(request, &first, count).into_iter();
+        let earliest = first.appends.first_ended_at;
+        self.first_ended_at = Some(self.first_ended_at.map_or(earliest, |it| it.min(earliest)));
+        self.repeated = Some(first.appends);
         fingerprint::for_each_event(command, target, |event| {
             if event.event_id.is_none()
                 && let Some(event_id) = ids.next()
@@ -321,7 +348,16 @@ impl Drop for RepeatTracker {
             let ids = self.unanswered.iter().map(|it| (it.request, it.event_id)).collect();
             let (open_at, ended_at) = (self.open_at, self.shared.io.clock().now());
             let is_superseded = AtomicBool::new(false);
-            self.table().abandon(AbandonedAppends { ids, open_at, ended_at, is_superseded });
+            let first_ended_at =
+                self.first_ended_at.filter(|_| self.is_first_call).unwrap_or(ended_at);
+            self.table().abandon(AbandonedAppends {
+                ids,
+                open_at,
+                ended_at,
+                first_ended_at,
+                has_timed_out: ended_at.since(self.asked_at) >= REPLY_TIMEOUT_MIN,
+                is_superseded,
+            });
         }
         self.unregister();
     }
