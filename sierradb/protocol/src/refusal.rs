@@ -130,9 +130,13 @@ pub enum Refusal {
     #[error("the streams of this write could not be looked up in time; send it again")]
     SlowLookup,
     #[error(
-        "{word} is neither an option of {command} nor an existing stream ({hint}). If it is a stream id, create that stream with EAPPEND first"
+        "{word} is neither an option of {command} nor an existing stream ({hint}). If it is a stream id, create that stream first, with EAPPEND and the same key"
     )]
     OptionAsStream { command: &'static str, word: Quoted, hint: String },
+    #[error(
+        "{word} is no option of EMAPPEND ({hint}). If it is a stream id, give every event an EVENT_ID"
+    )]
+    OptionAsEvent { word: Quoted, hint: String },
     #[error(
         "the event name after {stream_id} is JSON, and no erasure removes a name: give one stream id, one event name, and then PAYLOAD before the JSON"
     )]
@@ -293,6 +297,10 @@ pub enum Refusal {
         "partition {partition} has parked streams, whose events would be lost if it kept its position: finish them with EGROUP RETRY, or give a position"
     )]
     SeekPastParked { partition: PartitionId },
+    #[error(
+        "the new filter lacks the group's {option}, so the group would get other events too: give the whole filter, or remove the old one with ALL"
+    )]
+    SeekDropsOption { option: &'static str },
     #[error("TIME {time_ms} looks like seconds: give milliseconds, or use FROM 0 for all events")]
     StartInSeconds { time_ms: u64 },
     #[error(
@@ -471,6 +479,7 @@ impl Refusal {
             | Self::SecondStream { .. }
             | Self::CheckWithoutKey
             | Self::OptionAsStream { .. }
+            | Self::OptionAsEvent { .. }
             | Self::PayloadAsName { .. }
             | Self::WildcardPrefix { .. }
             | Self::Wildcard { .. }
@@ -487,6 +496,7 @@ impl Refusal {
             | Self::WholeInGroupWith { .. }
             | Self::GroupPaused { .. }
             | Self::SeekPastParked { .. }
+            | Self::SeekDropsOption { .. }
             | Self::StartInSeconds { .. }
             | Self::StartInFuture { .. }
             | Self::SkipNotNext { .. }

@@ -2,6 +2,7 @@
 //!
 //! In `EMAPPEND`, `ESUB` and `EREAD STREAMS`, any argument that is no option begins another stream. So a misspelled
 //! option, or one of another command, is a valid request. The server refuses such a stream id unless the stream exists.
+//! An evident slip in `EMAPPEND` is always refused, because earlier releases have created streams from such slips.
 
 use crate::args::parse_number;
 use crate::command::suggest::nearest_keyword;
@@ -21,6 +22,7 @@ const KEYWORDS: &str = "AFTER AGE ALL BEFORE BLOCK BYTES CHECK COUNT CURRENT CUR
 /// Words that users guess for an option, with the option if a command has it.
 const GUESSES: &[(&str, &str)] = &[
     ("BODY", "PAYLOAD"),
+    ("CONTENT", "PAYLOAD"),
     ("DATA", "PAYLOAD"),
     ("EXPECT", "EXPECTED_VERSION"),
     ("EXPECTED", "EXPECTED_VERSION"),
@@ -28,8 +30,10 @@ const GUESSES: &[(&str, &str)] = &[
     ("KEY", "KEY"),
     ("LIMIT", "COUNT"),
     ("NAME", "NAME"),
+    ("OFFSET", "FROM"),
     ("PARTITION", "PARTITION_KEY"),
     ("PREFIX", "PREFIX"),
+    ("REVISION", "EXPECTED_VERSION"),
     ("START", "FROM"),
     ("STREAM_VERSION", "EXPECTED_VERSION"),
     ("TAG", "TAG"),
@@ -37,6 +41,9 @@ const GUESSES: &[(&str, &str)] = &[
     ("TYPE", "NAME"),
     ("VERSION", "EXPECTED_VERSION"),
 ];
+
+/// Further guesses, which are also plausible stream ids. They count only before a value that is no event name.
+const WEAK_GUESSES: &[&str] = &["META", "TS", "ETAG", "HEADERS", "JSON", "POSITION", "SEQUENCE"];
 
 /// A command with an open-ended list of streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,50 +57,70 @@ pub enum StreamList {
 }
 
 impl StreamList {
-    /// Returns the error to send if the stream `id` does not exist, or `None` if `id` does not look like an option.
-    /// `next` is the event name or stream id that follows it, or empty.
-    pub fn refusal_if_new(self, id: &[u8], next: &[u8]) -> Option<Refusal> {
-        let command = self.command();
-        let hint = if looks_like_json(id) {
-            "JSON follows PAYLOAD or METADATA".to_owned()
-        } else {
-            let word = self.option_like(id, next)?;
-            let guessed = GUESSES.iter().find(|it| it.0 == word).map_or(&*word, |it| it.1);
-            let nearest = || nearest_keyword(guessed.as_bytes(), self.options().iter().copied());
-            match (misplaced::hint(command, guessed.as_bytes()), nearest()) {
-                (Some(hint), _) => hint.to_owned(),
-                (None, Some(option)) if id.eq_ignore_ascii_case(option.as_bytes()) => {
-                    format!("{option} follows a stream id, and needs a value")
-                }
-                (None, Some(option)) => format!("did you mean {option}"),
-                (None, None) => format!("the options are {}", self.options().join(", ")),
-            }
+    /// Returns the error to send, or `None` if `id` does not look like an option. [`Refusal::OptionAsStream`] applies only
+    /// if the stream does not exist. `next` is the event name or stream id that follows `id`, or empty.
+    pub fn refusal(self, id: &[u8], next: &[u8]) -> Option<Refusal> {
+        let (command, quoted) = (self.command(), || Quoted::new(id));
+        if looks_like_json(id) {
+            let hint = "JSON follows PAYLOAD or METADATA".to_owned();
+            return Some(Refusal::OptionAsStream { command, word: quoted(), hint });
+        }
+        let word = keyword_spelling(id)?;
+        let is_capitals = !id.iter().any(u8::is_ascii_lowercase);
+        let is_known = self.is_used_as_option(&word, is_capitals, next);
+        let is_unknown = || {
+            let is_compound = ["_ID", "_VERSION"].iter().any(|it| word.ends_with(it));
+            is_value(next) && (is_capitals || is_compound || WEAK_GUESSES.contains(&&*word))
         };
-        Some(Refusal::OptionAsStream { command, word: Quoted::new(id), hint })
-    }
-
-    /// Returns `id` in the spelling of a keyword, if it looks like an option.
-    fn option_like(self, id: &[u8], next: &[u8]) -> Option<String> {
-        // Most ids contain a digit, so they end here.
-        let is_word = |byte: &u8| byte.is_ascii_alphabetic() || b"_-".contains(byte);
-        if id.len() > SUGGEST_MAX_BYTES || !id.iter().all(is_word) {
+        if !is_known && !is_unknown() {
             return None;
         }
-        let word =
-            str::from_utf8(id).ok()?.trim_matches('-').to_ascii_uppercase().replace('-', "_");
+        let guessed = GUESSES.iter().find(|it| it.0 == word).map_or(&*word, |it| it.1);
+        let nearest = || nearest_keyword(guessed.as_bytes(), self.options().iter().copied());
+        let hint = match (misplaced::hint(command, guessed.as_bytes()), nearest()) {
+            (Some(hint), _) => hint.to_owned(),
+            (None, Some(option)) if id.eq_ignore_ascii_case(option.as_bytes()) => {
+                format!("{option} follows a stream id, and needs a value")
+            }
+            (None, Some(option)) => format!("did you mean {option}"),
+            (None, None) => format!("the options are {}", self.options().join(", ")),
+        };
+        let is_evident = is_known
+            && self == Self::Append
+            && (is_value(next)
+                || is_capitals && !is_capitalised(next)
+                || self.options().iter().any(|option| is_typo(&word, option)));
+        Some(match is_evident {
+            true => Refusal::OptionAsEvent { word: quoted(), hint },
+            false => Refusal::OptionAsStream { command, word: quoted(), hint },
+        })
+    }
+
+    /// Returns the error to send if the stream `last` does not exist, and looks like a position after the stream `previous`.
+    pub fn position_refusal(self, previous: &[u8], last: &[u8]) -> Option<Refusal> {
+        let is_position =
+            |id: &[u8]| parse_number(id).is_some() || id.eq_ignore_ascii_case(b"LATEST");
+        (is_position(last) && !is_position(previous)).then(|| Refusal::OptionAsStream {
+            command: self.command(),
+            word: Quoted::new(last),
+            hint: "a position follows FROM".to_owned(),
+        })
+    }
+
+    /// Returns whether `word` resembles a known keyword, and stands where one would.
+    fn is_used_as_option(self, word: &str, is_capitals: bool, next: &[u8]) -> bool {
         let is_guess = || GUESSES.iter().any(|it| it.0 == word);
-        let is_option = if !id.iter().any(u8::is_ascii_lowercase) || is_option_value(next) {
+        if is_capitals || is_value(next) {
             is_guess()
                 || KEYWORDS.split(' ').any(|it| it == word)
                 || nearest_keyword(word.as_bytes(), self.options().iter().copied()).is_some()
         } else if self == Self::Append {
             // Ordinary words are ordinary stream ids, so they count only if no typical event name follows.
-            self.options().iter().any(|option| is_typo(&word, option))
-                || !next.first().is_some_and(u8::is_ascii_uppercase) && is_guess()
+            self.options().iter().any(|option| is_typo(word, option))
+                || !is_capitalised(next) && is_guess()
         } else {
-            !next.is_empty() && ["NAME", "PREFIX", "TAG"].contains(&&*word)
-        };
-        is_option.then_some(word)
+            word == "REV" || !next.is_empty() && ["NAME", "PREFIX", "TAG"].contains(&word)
+        }
     }
 
     const fn command(self) -> &'static str {
@@ -125,11 +152,29 @@ pub fn looks_like_json(word: &[u8]) -> bool {
     }
 }
 
-fn is_option_value(word: &[u8]) -> bool {
+/// Returns `id` as a keyword is spelled, if it is a word. `--event-id`, `event_id:` and `event_id=7` give `EVENT_ID`.
+fn keyword_spelling(id: &[u8]) -> Option<String> {
+    // Most ids contain a digit, so they end here.
+    let end = id.iter().position(|byte| !byte.is_ascii_alphabetic() && !b"_-".contains(byte));
+    let (word, rest) = id.split_at(end.unwrap_or(id.len()));
+    if word.len() > SUGGEST_MAX_BYTES || word.is_empty() || !matches!(rest, [] | b":" | [b'=', ..])
+    {
+        return None;
+    }
+    Some(str::from_utf8(word).ok()?.trim_matches('-').to_ascii_uppercase().replace('-', "_"))
+}
+
+fn is_capitalised(word: &[u8]) -> bool {
+    word.first().is_some_and(u8::is_ascii_uppercase)
+}
+
+/// Returns whether `word` is far more likely the value of an option than an event name or a stream id.
+fn is_value(word: &[u8]) -> bool {
     parse_number(word).is_some()
         || ExpectedVersion::from_word(word).is_some()
         || [&b"LATEST"[..], b"MAP"].iter().any(|it| word.eq_ignore_ascii_case(it))
         || parse_uuid(word).is_some()
+        || word.iter().position(|it| *it == b'@').is_some_and(|at| word[at..].contains(&b'.'))
 }
 
 /// Returns whether one edit turns `word` into `option`. A plural such as `TIMESTAMPS` is no typo.

@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU32;
 
+use bytes::Bytes;
+
 use super::start::{GroupStart, encode_start, parse_start};
 use super::{EGroup, parse_group};
 use crate::args::{Args, Upper, set_once};
@@ -11,7 +13,7 @@ use crate::command::follow_from::FollowFrom;
 use crate::command::suggest::unknown_option;
 use crate::command::table::AnyCommand;
 use crate::command::words::Words;
-use crate::filter::Filter;
+use crate::filter::{Filter, Selector};
 use crate::group::GroupName;
 use crate::limits::{GROUP_DELAY_MAX_MS, LANES_MAX, LEASE_MAX_MS, LEASE_MIN_MS};
 use crate::limits::{REVISIT_MAX_MS, REVISIT_MIN_MS};
@@ -158,6 +160,21 @@ impl GroupSeek {
     /// Returns whether the request replaces the names, prefixes and tags of the group.
     pub fn replaces_alternatives(&self) -> bool {
         self.clears_filter || !self.filter.alternatives.is_empty()
+    }
+
+    /// Returns the option that limits every alternative of `old`, if the request would remove it without saying `ALL`.
+    pub fn forgotten_option(&self, old: &Filter) -> Option<&'static str> {
+        let is_forgotten = |values: fn(&Selector) -> &[Bytes]| {
+            !old.alternatives.is_empty()
+                && old.alternatives.iter().all(|it| !values(it).is_empty())
+                && self.filter.alternatives.iter().all(|it| values(it).is_empty())
+        };
+        match () {
+            () if self.clears_filter || !self.replaces_alternatives() => None,
+            () if is_forgotten(|it| &it.prefixes) => Some("PREFIX"),
+            () if is_forgotten(|it| &it.names) => Some("NAME"),
+            () => is_forgotten(|it| &it.tags).then_some("TAG"),
+        }
     }
 
     /// Returns the filter that a group with the filter `old` has after the request.

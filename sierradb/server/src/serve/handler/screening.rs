@@ -13,8 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb::{EventRecord, ReadError, ReadRange, Search};
 use sierradb_protocol::command::{
-    AnyCommand, AppendEvent, Command, EErasure, EGroup, EMAppend, ESub, EWrite, FilteredSources,
-    ReadSources, StreamList, Topic, looks_like_json,
+    AnyCommand, AppendEvent, Command, EErasure, EGroup, EMAppend, ERetain, ESub, EWrite,
+    FilteredSources, ReadSources, StreamList, Topic, looks_like_json,
 };
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
@@ -102,6 +102,9 @@ impl Suspects {
                 self.add_filter(&it.filter, |_, _| false);
             }
             AnyCommand::EGroup(EGroup::Seek(it)) => self.add_filter(&it.filter, |_, _| false),
+            AnyCommand::ERetain(ERetain::Set(it) | ERetain::DryRun(it)) => {
+                self.add_prefix(&it.prefix.clone().into());
+            }
             AnyCommand::EErasure(EErasure::Find { tag, .. }) => {
                 self.add_selector(&Selector::new().tag(tag), |_, _| false);
             }
@@ -145,9 +148,11 @@ impl Suspects {
             return;
         }
         for AppendEvent { stream_id, event_name, .. } in events {
-            let found =
-                StreamList::Append.refusal_if_new(stream_id.as_bytes(), event_name.as_bytes());
-            self.streams.extend(found.map(|it| ((stream_id.clone(), Some(*partition_key)), it)));
+            match StreamList::Append.refusal(stream_id.as_bytes(), event_name.as_bytes()) {
+                Some(it @ Refusal::OptionAsEvent { .. }) => _ = self.certain.get_or_insert(it),
+                Some(it) => _ = self.streams.insert((stream_id.clone(), Some(*partition_key)), it),
+                None => {}
+            }
         }
     }
 
@@ -188,9 +193,15 @@ impl Suspects {
             // The only stream of a list cannot be an option.
             if sources.len() > 1 {
                 let next = sources.get(nth + 1).map(|it| it.stream_id.as_bytes());
-                let found = list.refusal_if_new(id.as_bytes(), next.unwrap_or_default());
+                let found = list.refusal(id.as_bytes(), next.unwrap_or_default());
                 self.streams.extend(found.map(|it| ((id.clone(), key), it)));
             }
+        }
+        // After an option, the error for that option is the more helpful one.
+        if let ([.., previous, last], true) = (&sources[..], self.streams.is_empty()) {
+            let found =
+                list.position_refusal(previous.stream_id.as_bytes(), last.stream_id.as_bytes());
+            self.streams.extend(found.map(|it| ((last.stream_id.clone(), last.partition_key), it)));
         }
     }
 

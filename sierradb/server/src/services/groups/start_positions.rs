@@ -47,6 +47,9 @@ impl GroupService {
         if let Some(from) = &seek.from {
             (create.from, create.start) = (from.clone(), seek.start);
         }
+        if let Some(option) = seek.forgotten_option(&create.filter) {
+            return Err(Refusal::SeekDropsOption { option });
+        }
         create.filter = seek.resulting_filter(&create.filter);
         create.lanes = seek.lanes.unwrap_or(create.lanes);
         if !matches!(seek.from, None | Some(FollowFrom::Map { default: None, .. })) {

@@ -88,6 +88,7 @@ fn a_wildcard_is_refused_unless_it_matches_literally() {
     for request in [
         "ESTREAMS 0 PREFIX order-*",
         "EERASURE FIND TAG course:*",
+        "ERETAIN SET *-log COUNT 1",
         "EWRITE * KEY k CHECK STREAM order-* empty EVENT order-1 Checked",
         "ESUB order-*",
         "EREAD STREAMS order-*",
@@ -173,6 +174,12 @@ fn an_option_is_not_taken_for_a_new_stream() {
         ("tag course:7", "only EWRITE stores tags"),
         ("KEY k", "only EWRITE takes a key"),
         ("CHECK x", "only EWRITE has conditions"),
+        ("EXPECTED_VERSION: empty", "did you mean EXPECTED_VERSION"),
+        ("REVISION 3", "did you mean EXPECTED_VERSION"),
+        ("IF_VERSION empty", "option"),
+        ("META ada@example.org", "option"),
+        ("ts 1700000000000", "option"),
+        (&format!("correlation_id {KEY}"), "option"),
     ] {
         assert_refused(&mut client, &format!("EMAPPEND {KEY} s Booked {slip}"), hint);
     }
@@ -193,6 +200,11 @@ fn an_option_is_not_taken_for_a_new_stream() {
     );
     client.reply();
     assert_eq!(client.reply().list("events").len(), 2);
+    // Earlier releases have created such streams.
+    for slip in ["EXPECTED_VERSOIN empty", "PAYLAOD Text", "TAG vip"] {
+        client.store(&format!("EAPPEND {slip} PARTITION_KEY {KEY}"));
+        assert_refused(&mut client, &format!("EMAPPEND {KEY} s Booked {slip}"), "an EVENT_ID");
+    }
 }
 
 #[test]
@@ -213,6 +225,10 @@ fn a_list_of_streams_takes_keys_and_refuses_other_options() {
         ("ESUB t FORM 0", "did you mean FROM"),
         ("ESUB t form latest", "did you mean FROM"),
         ("ESUB FROM 0", "neither an option"),
+        ("ESUB t FROM_VERSION 0", "option"),
+        ("ESUB t offset 0", "did you mean FROM"),
+        ("ESUB t 0", "a position follows FROM"),
+        ("EREAD STREAMS t rev", "read backwards"),
         ("ESUB t COUNT 5", "the options are"),
         ("EREAD STREAMS t PREFIX x", "filters need"),
         ("EREAD STREAMS t tag x", "filters need"),
@@ -222,6 +238,7 @@ fn a_list_of_streams_takes_keys_and_refuses_other_options() {
         assert_refused(&mut client, request, hint);
     }
     assert!(client.call("EREAD STREAMS AAPL form account clock").list("events").is_empty());
+    assert!(client.call("EREAD STREAMS 1 2").list("events").is_empty());
     for request in ["ECLUSTER PARTITIONS 1 2", "SLOWLOG GET 1 2"] {
         client.fails(request, "ERR wrong number of arguments");
     }
@@ -245,6 +262,11 @@ fn a_seek_keeps_the_parts_of_the_filter_that_it_does_not_name() {
         let words: Vec<_> = client.call("EGROUP INFO g").list("filter").iter().map(text).collect();
         assert_eq!(words.join(" "), filter, "{change}");
     }
+    client.ok("EGROUP SEEK g FROM 0 PREFIX order- NAME Placed");
+    assert_refused(&mut client, "EGROUP SEEK g FROM 0 NAME Shipped", "lacks the group's PREFIX");
+    assert_refused(&mut client, "EGROUP SEEK g FROM 0 PREFIX a DRYRUN", "lacks the group's NAME");
+    client.ok("EGROUP SEEK g FROM 0 PREFIX order- NAME Shipped OR NAME Closed");
+    client.ok("EGROUP SEEK g FROM 0 ALL TAG t");
 }
 
 #[test]
