@@ -355,6 +355,10 @@ pub enum Refusal {
     )]
     TrimHeld { groups: Vec<String> },
     #[error(
+        "nothing was trimmed, because version {version} has tags that the conditions of its key would stop seeing, so a name or seat could be given twice. Trim only before it, or add FORCE to free the tags"
+    )]
+    TrimFreesTags { version: u64 },
+    #[error(
         "bucket {bucket} has too many erased events that are not overwritten yet: repeat the command later to finish it"
     )]
     ErasureBacklog { bucket: u16 },
@@ -507,6 +511,7 @@ impl Refusal {
             | Self::AmbiguousEvent { .. }
             | Self::TrimBeyondEnd { .. }
             | Self::TrimHeld { .. }
+            | Self::TrimFreesTags { .. }
             | Self::RepeatedElsewhere
             | Self::CommandUnsupported { .. }
             | Self::TooManyRules { .. }

@@ -84,6 +84,12 @@ commands! {
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
+    /// Like `trim`, even if a consumer group has not processed the events, or conditions may need their tags.
+    fn force_trim(&self, stream: &str, before: u64) -> u64 {
+        let words = words!["ETRIM", stream, "BEFORE", before, "FORCE", self.0.key_arguments()];
+        Ok(self.0.request(words, stream).await?.number()?)
+    }
+
     /// Restores the trimmed events whose grace period has not ended, and returns the stream's first version.
     fn undo_trim(&self, stream: &str) -> u64 {
         let words = words!["ETRIM", stream, "UNDO", self.0.key_arguments()];

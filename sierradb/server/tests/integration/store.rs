@@ -279,7 +279,8 @@ fn erasures_and_trims_use_the_key_under_the_rule_of_the_server() {
         store.read("a", ReadOptions::new()).map(|it| it.unwrap().is_erased).collect()
     };
 
-    assert_eq!((admin.trim("a", 2).unwrap(), erased().len()), (2, 1));
+    assert!(admin.trim("a", 2).unwrap_err().to_string().contains("has tags"));
+    assert_eq!((admin.force_trim("a", 2).unwrap(), erased().len()), (2, 1));
     let found = admin.find_tagged("bob", ErasureCursor::default()).unwrap();
     assert_eq!(admin.undo_trim("a").unwrap(), 0);
     admin.erase_events(&[found.events[0].event_id], Some("request-1")).unwrap();

@@ -146,7 +146,7 @@ impl TwinServer {
             3 => {
                 for (stream, (len, key)) in self.streams.clone() {
                     if self.rng.chance(if stream.starts_with("bulk") { 3 } else { 1 }, 4) {
-                        self.request(&format!("ETRIM {stream} BEFORE {len} {key}")).await?;
+                        self.request(&format!("ETRIM {stream} BEFORE {len} FORCE {key}")).await?;
                     }
                 }
                 sleep_ms(pick(&mut self.rng, &[0, 2_100, 2_100])).await;

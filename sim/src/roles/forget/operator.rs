@@ -230,10 +230,9 @@ impl Client<'_> {
         let floors = self.world.acknowledged_removals();
         let permit = RemovalPermit::Trim(stream.id.clone(), before);
         let mut reply = self.send_removal(&line, permit.clone()).await?;
-        // The groups of other roles may not have reached these events.
-        if matches!(&reply, Some(Value::Error { text, .. }) if text.contains("these consumer groups"))
-        {
-            self.env.ctx.count("forget: trims held by groups");
+        // The groups of other roles may not have reached these events, and some have tags.
+        if matches!(&reply, Some(Value::Error { text, .. }) if text.contains("or add FORCE")) {
+            self.env.ctx.count("forget: trims that need FORCE");
             let forced =
                 format!("ETRIM {} BEFORE {before} FORCE PARTITION_KEY {}", stream.name, stream.key);
             reply = self.send_removal(&forced, permit).await?;

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::removal::Outline;
-use sierradb::{Direction, Feature, ReadError, ReadRange};
+use sierradb::{Direction, EventRef, EventVisitor, Feature, ReadError, ReadRange};
 use sierradb_protocol::command::{ETrim, TrimAction};
+use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
 
 use super::RemovalService;
@@ -16,6 +17,7 @@ use super::route::{bucket_of, check_support, find_stream, run_step};
 use super::rules::HIDDEN_GROUP;
 use super::trim_candidates::{EventKey, StreamReader, is_unreadable};
 use crate::base::errors;
+use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::base::limits::REMOVAL_STEP_TIME;
 use crate::data::coordinator::TrailingField;
 use crate::services::groups::groups_behind;
@@ -35,6 +37,10 @@ pub(crate) async fn run(
         }
         if !command.is_forced {
             Box::pin(check_groups(service, user, &stream, before)).await?;
+            // Conditions search one key. With a stream's own key, they guard nothing across streams.
+            if found.key != default_partition_key(command.stream_id.as_bytes()) {
+                Box::pin(check_tags(service, &stream, before)).await?;
+            }
         }
         Box::pin(service.database.enable_feature(Feature::Trim)).await?;
     }
@@ -74,6 +80,48 @@ async fn check_groups(
         return Ok(());
     }
     Err(Refusal::TrimHeld { groups: names.into_iter().map(str::to_owned).collect() })
+}
+
+/// Fails if an event before the version `before`, which must not be 0, has tags. Compaction and dumps would lose them.
+async fn check_tags(
+    service: &RemovalService,
+    stream: &StreamRef,
+    before: u64,
+) -> Result<(), Refusal> {
+    let (partition, stream_id) = stream.parse()?;
+    let mut found = FirstTagged { next: 0, version: None };
+    while found.next < before {
+        let range = ReadRange {
+            end: before - 1,
+            max_bytes: GROUP_BATCH_MAX_BYTES.get(),
+            ..ReadRange::from(found.next, SUBSCRIPTION_BATCH_EVENTS.get())
+        };
+        let visited = service.database.visit_stream(partition, &stream_id, range, &mut found).await;
+        match (found.version, visited) {
+            (Some(version), _) => return Err(Refusal::TrimFreesTags { version }),
+            (None, Ok(page)) if page.has_more => tokio::task::yield_now().await,
+            (None, Err(error)) if !is_unreadable(&error) => {
+                return Err(errors::read_refusal(error));
+            }
+            // The trim itself deals with unreadable events.
+            (None, _) => break,
+        }
+    }
+    Ok(())
+}
+
+struct FirstTagged {
+    next: u64,
+    version: Option<u64>,
+}
+
+impl EventVisitor for FirstTagged {
+    fn expect(&mut self, _events: usize) {}
+
+    fn event(&mut self, event: &EventRef<'_>) {
+        self.next = event.stream_version + 1;
+        self.version = self.version.or(event.tags().next().map(|_| event.stream_version));
+    }
 }
 
 async fn run_steps(

@@ -28,7 +28,7 @@ pub(crate) fn fill(client: &mut Client) -> Vec<String> {
 
 /// Returns the requests that trim and erase the events stored by `fill`.
 pub(crate) fn removals() -> [String; 3] {
-    ["ETRIM x BEFORE 6", "ETRIM a BEFORE 2", "EERASE STREAM b"]
+    ["ETRIM x BEFORE 6 FORCE", "ETRIM a BEFORE 2 FORCE", "EERASE STREAM b"]
         .map(|it| format!("{it} PARTITION_KEY {KEY}"))
 }
 
@@ -212,10 +212,10 @@ fn a_subscription_without_options_is_told_of_trimmed_events() {
 }
 
 #[test]
-fn a_trim_does_not_free_a_unique_name() {
+fn conditions_see_trimmed_events() {
     let (_server, mut client) = connected();
     client.store("EWRITE * KEY k EVENT user-1 Registered TAG name:ada");
-    client.call("ETRIM user-1 BEFORE 1 KEY k");
+    client.call("ETRIM user-1 BEFORE 1 FORCE KEY k");
     for check in ["TAG name:ada", "NAME Registered", "PREFIX user-"] {
         client.fails(&format!("EWRITE * KEY k CHECK {check} EVENT user-2 E"), "WRONGVER");
     }
@@ -245,7 +245,7 @@ fn an_id_cannot_be_reused_once_the_content_of_its_event_is_gone() {
 fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
     let (server, mut client) = connected();
     fill(&mut client);
-    call(&mut client, "ETRIM x BEFORE 6");
+    call(&mut client, "ETRIM x BEFORE 6 FORCE");
     for request in ["EALL 0", "EALL 0 ORDERED"] {
         let page = FoundPage::read(&client.call(request)).unwrap();
         assert_eq!((page.events.len(), page.trimmed, page.has_more), (6, 6, false), "{request}");

@@ -58,6 +58,17 @@ fn a_unique_name_without_a_key_is_refused() {
 }
 
 #[test]
+fn a_trim_frees_a_unique_name_only_if_it_is_forced() {
+    let (_server, mut client) = connected();
+    client.store("EWRITE * KEY users EVENT u-1 Invited EVENT u-1 Registered TAG name:ada");
+    assert_refused(&mut client, "ETRIM u-1 BEFORE 2 KEY users", "version 1 has tags");
+    assert_eq!(client.call("ETRIM u-1 BEFORE 1 KEY users"), Value::Integer(1));
+    assert_eq!(client.call("ETRIM u-1 BEFORE 2 FORCE KEY users"), Value::Integer(2));
+    client.store("EWRITE * EVENT log-1 Opened TAG person:7");
+    assert_eq!(client.call("ETRIM log-1 BEFORE 1"), Value::Integer(1));
+}
+
+#[test]
 fn a_copy_of_events_can_have_any_stream_id_and_name() {
     let (_server, mut client) = connected();
     let copy = |nth| format!("EVENT_ID 00000000-0000-0000-0000-00000000000{nth} TIMESTAMP 5");

@@ -167,7 +167,7 @@ fn build(server: &TestServer, steps: &[Step]) -> Vec<(String, Vec<String>)> {
                 let Some([id, key]) = choose(&mut client, nth) else { continue };
                 let last = integer(&client.call(&format!("ESVER {id} PARTITION_KEY {key}")));
                 let before = (last.unsigned_abs() + 1) * quarters / 4;
-                send(&mut client, &format!("ETRIM {id} BEFORE {before} PARTITION_KEY {key}"));
+                send(&mut client, &format!("ETRIM {id} BEFORE {before} FORCE PARTITION_KEY {key}"));
             }
             Step::EraseEvent(nth) => {
                 let Some(id) = ids.get(nth % ids.len().max(1)) else { continue };
