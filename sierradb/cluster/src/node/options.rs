@@ -29,6 +29,12 @@ pub struct NodeOptions {
     pub cluster_name: String,
     /// The name to record in the directory, if it is known to be the cluster's.
     pub confirmed_cluster_name: Option<String>,
+    /// Whether the settings name the cluster, which the directory records.
+    pub is_cluster_name_set: bool,
+    /// The seeds to record in the directory. Without any, it keeps the earlier ones.
+    pub seeds: Vec<String>,
+    /// Whether to delete the recorded addresses of the other members, before any of them is dialed.
+    pub forgets_addresses: bool,
     /// Whether this node may found a cluster with others. Otherwise it can only replace a member.
     pub may_found: bool,
     /// Minimum wait before founding a cluster, so that a member of an existing cluster has time to connect.
@@ -76,6 +82,9 @@ impl NodeOptions {
             client_address: String::new(),
             cluster_name: String::new(),
             confirmed_cluster_name: None,
+            is_cluster_name_set: false,
+            seeds: Vec::new(),
+            forgets_addresses: false,
             may_found: true,
             first_start_wait: Duration::ZERO,
             replace_after: DEFAULT_REPLACE_AFTER,

@@ -42,6 +42,10 @@ pub struct StoredMembership {
     pub has_joined: bool,
     /// The cluster's name. Older releases record it only when joining, and only if it is not the default.
     pub cluster_name: Option<String>,
+    /// Whether the last startup had the cluster name in its settings. Older releases do not record this.
+    pub is_cluster_name_set: bool,
+    /// The seeds of the last startup that had any. Older releases do not record them.
+    pub seeds: Vec<String>,
     /// The transport key of each other member; empty if it has not presented one.
     pub peer_keys: BTreeMap<NodeId, String>,
     /// The recorded cluster addresses of the other members.
@@ -101,6 +105,8 @@ impl Node {
                 && (record.is_placeholder || record.is_stand_in || record.node == 0),
             has_joined: row.is_some_and(|row| !row.is_founder),
             cluster_name: record.cluster_name,
+            is_cluster_name_set: record.is_cluster_name_set,
+            seeds: record.seeds,
             peer_keys,
             peer_addresses: addresses.into_iter().filter(|it| !it.is_empty()).collect(),
             charter: record.table.map(|table| table.charter),
@@ -326,6 +332,14 @@ impl OpenNode {
         self.record.is_placeholder = !self.options.may_found && !self.record.has_cluster();
         if let Some(name) = &self.options.confirmed_cluster_name {
             self.record.cluster_name = Some(name.clone());
+        }
+        self.record.is_cluster_name_set = self.options.is_cluster_name_set;
+        // One write has both, because the new seeds would vouch for the old addresses at the next startup.
+        if self.options.forgets_addresses {
+            self.record.members.values_mut().for_each(|it| it.address.clear());
+        }
+        if !self.options.seeds.is_empty() {
+            self.record.seeds.clone_from(&self.options.seeds);
         }
         Ok(self.save_cluster_file().await?)
     }

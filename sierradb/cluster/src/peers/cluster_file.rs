@@ -55,6 +55,12 @@ pub(crate) struct ClusterFile {
     /// The cluster name. Older releases record it only when joining, and only if it is not the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
+    /// Whether the last startup had the cluster name in its settings. Older releases do not record this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_cluster_name_set: bool,
+    /// The seeds of the last startup that had any. Older releases do not record them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) seeds: Vec<String>,
     /// The cluster's order clock (the clock that orders events across buckets) when this directory founded or joined
     /// the cluster. Every startup advances the local order clock to at least this value. It is saved here because the
     /// logs may not contain it: a single server serves `EALL ... ORDERED` without logging its clock.

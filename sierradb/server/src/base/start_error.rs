@@ -51,7 +51,7 @@ pub enum StartError {
     )]
     Founder { dir: PathBuf },
     #[error(
-        "WRONG_CLUSTER: cluster.name is {configured:?}, but the cluster of data directory {dir} {actual}, and cannot be renamed. If this node is its member, correct or remove cluster.name. To make a separate cluster from copies, run `sierradb recover` on them first, or use `sierradb restore` with a backup", dir = dir.display()
+        "WRONG_CLUSTER: cluster.name is {configured}, but the cluster of data directory {dir} {actual}, and cannot be renamed. Unless this directory is a copy, set cluster.name to the cluster's name. To make a separate cluster from copies, run `sierradb recover DIR --new-quorum` on one of them, with `--with DIR` for each of the others, and then empty the others. Or use `sierradb restore` with a backup", dir = dir.display()
     )]
     ClusterName { dir: PathBuf, configured: String, actual: String },
     #[error(

@@ -3,7 +3,7 @@
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
 //! single-node, founds a cluster, joins one or resumes as a member. `bootstrap` makes that decision for a directory that is not a
 //! member yet, with `named` and `survey` if the node has a name. `links` owns the cluster port, and `join` asks an existing node for admission.
-//! `cluster_name` checks the name of a member, and `features` enables the flags of a new cluster.
+//! `cluster_name` checks the name of a member, `seeds` keeps a copy from dialing the original cluster, and `features` enables the flags of a new cluster.
 //!
 //! Invariants:
 //! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
@@ -18,6 +18,7 @@ pub(crate) mod join;
 pub(crate) mod key_rule;
 mod links;
 mod named;
+mod seeds;
 mod survey;
 
 use std::path::Path;
@@ -206,10 +207,17 @@ async fn start_on_port(
         BootstrapMode::Joining(it) if cluster.auto_replace && !it.is_admitted() => Some(it.clone()),
         _ => None,
     };
+    let forgets_addresses = match member {
+        Some(member) => Box::pin(seeds::are_all_new(io, &cluster.seeds, member)).await,
+        None => false,
+    };
     let options = NodeOptions {
         client_address: config.network.client_address.clone(),
         cluster_name: if is_named { cluster.name.clone() } else { String::new() },
         confirmed_cluster_name: is_name_confirmed.then(|| cluster.name.clone()),
+        is_cluster_name_set: cluster.is_name_chosen,
+        seeds: cluster.seeds.clone(),
+        forgets_addresses,
         may_found,
         first_start_wait: port.discovery_timeout(),
         zone: cluster.zone.clone(),

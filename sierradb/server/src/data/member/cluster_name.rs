@@ -1,7 +1,8 @@
 //! Compares `cluster.name` with the cluster of a member's directory, before the node connects to other members.
 //!
-//! A copy of a directory has the node's key and the addresses of the other members. Under another name it is meant to be
-//! a separate cluster, but it would take the place of its original, and vote without the latest events.
+//! A copy of a directory has the node's key and the addresses of the other members. Under another name, or without the name
+//! that it had in its settings, it is meant to be a separate cluster. But it would take the place of its original, and vote
+//! without the latest events.
 //!
 //! Older releases have not always recorded the name. Then the cluster id proves it, if founders have derived that from
 //! their name. Otherwise the node visits the other members, which changes nothing there.
@@ -18,8 +19,8 @@ use crate::base::config::{ClusterConfig, Config, DEFAULT_CLUSTER_NAME};
 use crate::base::start_error::StartError;
 use crate::data::node_key;
 
-/// Fails if `cluster.name` is set to another name than the cluster's. Returns whether the configured or default name is
-/// known to be right, so that the directory may record it.
+/// Fails if `cluster.name` is set to another name than the cluster's, or has been removed. Returns whether the configured
+/// or default name is known to be right, so that the directory may record it.
 pub(super) async fn check(
     io: &Io,
     config: &Config,
@@ -34,12 +35,14 @@ pub(super) async fn check(
     if recorded == Some(name) || was_founded_as(charter, name) {
         return Ok(true);
     }
-    if !cluster.is_name_chosen || !member.has_peers {
+    // A node that has adopted the name from its cluster needs no setting.
+    let is_removed = member.is_cluster_name_set && recorded.is_some();
+    if !(cluster.is_name_chosen || is_removed) || !member.has_peers {
         return Ok(cluster.is_name_chosen);
     }
     let refuse = |actual: Option<&str>| StartError::ClusterName {
         dir: config.dir.clone(),
-        configured: name.to_owned(),
+        configured: if cluster.is_name_chosen { format!("{name:?}") } else { "not set".to_owned() },
         actual: actual.map_or("has another name".to_owned(), |it| format!("is named {it:?}")),
     };
     if recorded.is_some() || charter.founders > 1 {

@@ -1,4 +1,4 @@
-//! Tests which nodes may enter or create a cluster: the secret, the name, and `storage.allow_create`.
+//! Tests which nodes may enter or create a cluster: the secret, the name, the seeds, and `storage.allow_create`.
 
 use sierradb_protocol::Value;
 
@@ -51,12 +51,12 @@ impl Machines {
         }
     }
 
-    /// Removes the name from a stopped server's record, as older releases have left it.
-    fn forget_cluster_name(&self, server: usize) {
+    /// Removes the name and the seeds from a stopped server's record, as older releases have left it.
+    fn forget_settings(&self, server: usize) {
         let text = String::from_utf8(self.disk(server).current_image("/db/cluster").unwrap());
         let text = text.unwrap();
-        let lines =
-            text.lines().filter(|it| !it.starts_with("cluster_name") && !it.starts_with('#'));
+        let removed = ["cluster_name", "is_cluster_name_set", "seeds", "#"];
+        let lines = text.lines().filter(|line| !removed.iter().any(|it| line.starts_with(it)));
         let content = lines.collect::<Vec<_>>().join("\n");
         let checksum = u32::from_le_bytes(crc32c(content.as_bytes()));
         let text = format!("{content}\n# crc32c {checksum:08x}\n");
@@ -202,16 +202,99 @@ fn copies_of_founders_do_not_start_under_another_name() {
             machines.found(STYLES[1], &settings).await;
             machines.kill(0);
             if !is_recorded {
-                machines.forget_cluster_name(0);
+                machines.forget_settings(0);
             }
             machines.copy_directory(0, 3);
             let copy = machines.founder(3, [3, 3, 3]) + &STYLES[1](3) + SECRET;
             machines.start(3, &(copy + "cluster.name = 'staging'"));
             machines.settle().await;
-            machines.assert_failed(3, "run `sierradb recover`");
+            machines.assert_failed(3, "--new-quorum` on one of them");
             machines.start_founder(0, STYLES[1], &settings);
             machines.settle().await;
             assert_eq!(machines.serving().await, [0, 1, 2]);
+        });
+    }
+}
+
+#[test]
+fn a_member_keeps_the_name_that_it_was_given_but_needs_none_that_it_has_adopted() {
+    Machines::run(&[1, 2, 3, 4], async |machines| {
+        let settings = format!("{SECRET}cluster.name = 'orders'");
+        machines.found(STYLES[1], &settings).await;
+        for _ in 0..2 {
+            machines.join_by_name(SECRET);
+            machines.start_founder(0, STYLES[1], SECRET);
+            machines.settle().await;
+            machines.assert_failed(0, "cluster.name is not set");
+            machines.assert_failed(0, "is named \"orders\"");
+            assert_eq!(machines.serving().await, [1, 2, 3]);
+        }
+        // Older releases have allowed the removal.
+        machines.kill(0);
+        machines.forget_settings(0);
+        machines.start_founder(0, STYLES[1], SECRET);
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn copies_with_their_own_seeds_never_reach_the_original_cluster() {
+    for is_recorded in [true, false] {
+        Machines::run(&[1, 2, 3, 4, 5, 6], async |machines| {
+            machines.found(STYLES[1], SECRET).await;
+            for server in 0..2 {
+                machines.copy_directory(server, server + 3);
+                if !is_recorded {
+                    machines.forget_settings(server + 3);
+                }
+            }
+            machines.call(0, "EAPPEND late Placed").await;
+            (0..2).for_each(|server| machines.kill(server));
+            // At the second start, the seeds are not new any more.
+            for _ in 0..2 {
+                for server in 3..5 {
+                    let own = machines.founder(server, [3, 4, 5]);
+                    machines.start(server, &(own + &STYLES[1](server) + SECRET));
+                }
+                machines.settle().await;
+                // The copies cannot be told from a cluster that has moved, which must work.
+                assert_eq!(machines.serving().await, [3, 4]);
+            }
+            (0..2).for_each(|server| machines.start_founder(server, STYLES[1], SECRET));
+            machines.settle().await;
+            assert_eq!(machines.serving().await, [0, 1, 2, 3, 4]);
+            assert_eq!(machines.call(2, "ESVER late").await, Some(Value::Integer(0)));
+        });
+    }
+}
+
+#[test]
+fn a_member_with_new_seeds_is_found_at_its_old_address() {
+    Machines::run(&[1, 2, 3, 4], async |machines| {
+        machines.found(STYLES[1], SECRET).await;
+        machines.start(0, &(machines.founder(0, [3, 3, 3]) + &STYLES[1](0) + SECRET));
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [0, 1, 2]);
+    });
+}
+
+#[test]
+fn a_moved_member_dials_its_recorded_addresses_unless_all_seeds_are_new() {
+    // The node at the seed is down. The last of these seeds was the member's own address.
+    let known = ["'/ip4/10.0.0.2/tcp/9191'", "'/dns4/10.0.0.2/tcp/9191'"].map(|it| (it, false));
+    for (seed, is_recorded) in known.into_iter().chain([("", true), ("'10.0.0.1:9190'", true)]) {
+        Machines::run(&[1, 2, 3, 4], async |machines| {
+            machines.found(STYLES[1], SECRET).await;
+            (0..2).for_each(|server| machines.kill(server));
+            if !is_recorded {
+                machines.forget_settings(0);
+            }
+            machines.copy_directory(0, 3);
+            let own = Machines::reachable(3) + &STYLES[1](3) + SECRET;
+            machines.start(3, &format!("{own}cluster.seeds = [{seed}]"));
+            machines.settle().await;
+            assert_eq!(machines.serving().await, [2, 3], "{seed}");
         });
     }
 }
@@ -225,7 +308,7 @@ fn copies_of_a_grown_cluster_without_recorded_names_do_not_start_under_another_n
         machines.settle().await;
         for server in 0..2 {
             machines.kill(server);
-            machines.forget_cluster_name(server);
+            machines.forget_settings(server);
             machines.copy_directory(server, server + 3);
         }
         // The third member tells the copy of the first node its name.
