@@ -2,6 +2,7 @@
 //! transactions. Otherwise, its output must not look complete.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -97,7 +98,9 @@ impl Dump<'_> {
                 line.to_string()
             })?;
             if let Some(before) = line.get("trimmed_before").and_then(Json::as_u64) {
-                trims.insert((id_of(&line, "partition_key"), bytes_of(&line, "stream_id")), before);
+                let stream = (id_of(&line, "partition_key"), bytes_of(&line, "stream_id"));
+                let from = line.get("trimmed_from").and_then(Json::as_u64).unwrap_or(0);
+                trims.entry(stream).or_insert_with(Vec::new).push(from..before);
                 continue;
             }
             let event = stored_event(&log, &line);
@@ -118,12 +121,12 @@ impl Dump<'_> {
         self.check_complete(&log, &events, &trims)
     }
 
-    /// `trims` has the first version that the dump states for each partition key and stream.
+    /// `trims` has the versions that the dump's trim lines stand in for, by partition key and stream.
     fn check_complete(
         &self,
         log: &DiskLog,
         events: &[SeenEvent],
-        trims: &BTreeMap<(Option<u128>, Vec<u8>), u64>,
+        trims: &BTreeMap<(Option<u128>, Vec<u8>), Vec<Range<u64>>>,
     ) -> CheckResult {
         let DumpFilter { prefix, after, .. } = &self.filter;
         let (ordered, trimmed) = (self.filter.is_ordered(), self.filter.has_trims());
@@ -143,7 +146,9 @@ impl Dump<'_> {
                 let stream = (Some(event.partition_key), event.stream.to_vec());
                 let is_selected = at > *after
                     && prefix.iter().all(|it| event.stream.starts_with(it.as_bytes()))
-                    && trims.get(&stream).is_none_or(|first| event.version >= *first);
+                    && trims
+                        .get(&stream)
+                        .is_none_or(|all| !all.iter().any(|it| it.contains(&event.version)));
                 // The log can end with events that will never be committed.
                 let is_due = event.sequence < end.max(*floor)
                     || at < last && event.sequence < ledger.sequence_floor(partition);

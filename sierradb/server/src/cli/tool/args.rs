@@ -204,7 +204,7 @@ pub struct ImportArgs {
     /// Keep partition keys that follow from another key rule. Use this if your applications name these keys themselves
     #[arg(long, conflicts_with = "rekey")]
     pub keep_keys: bool,
-    /// Accept a dump that lacks lines because you have filtered or split it, and an empty input
+    /// Accept a dump that lacks lines, one that continues a dump which the database lacks, and an empty input
     #[arg(long)]
     pub partial: bool,
     /// Keep only the order within each partition, even if the file is ordered. This is much faster in a cluster, or with --renumber

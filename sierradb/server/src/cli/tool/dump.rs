@@ -4,13 +4,14 @@
 //! for example because it is an older release or has found corruption, `dump` fetches that page unfiltered and filters
 //! it locally.
 //!
-//! A dump of whole streams starts with one line per trimmed stream. At the end, `coverage` checks that all other versions
-//! were printed, because a concurrent trim can leave gaps.
+//! `exact` adds the lines for trimmed streams, and `predecessor` links a continued dump to the previous one.
 
 mod coverage;
 #[cfg(feature = "console")]
 pub(super) mod download;
+mod exact;
 mod ordered;
+mod predecessor;
 mod printer;
 mod trims;
 mod warnings;
@@ -21,7 +22,6 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use sierradb::Feature;
 use sierradb_io::{Io, site};
 use sierradb_protocol::command::{
     AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
@@ -41,13 +41,14 @@ use crate::base::event_view::view_received;
 use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED};
 use crate::cli::tool::dump::coverage::Coverage;
 use crate::cli::tool::dump::printer::Printer;
-use crate::cli::tool::dump::trims::{StreamLister, format_trim_line};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::stdio::{Stdio, ToolOutput, fail, print_above_bar};
 use crate::cli::tool::{DumpFilter, ServerArgs};
 use crate::data::resp_client::{RespClient, RespError};
 use crate::serve::pubsub::json;
 
+pub(super) use exact::TRIMMED_FROM_FIELD;
+pub(super) use predecessor::{AFTER_FIELD, Predecessor};
 pub(super) use printer::{END_FIELD, FAILURE_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
 
 const PAGE_EVENTS: u64 = 500;
@@ -62,6 +63,8 @@ enum Source {
 /// A stream or partition, with the position of its last event when the dump began.
 struct BoundedSource {
     source: Source,
+    /// The position at which to begin, which is 0 in the first round.
+    first: u64,
     last: u64,
 }
 
@@ -84,13 +87,29 @@ enum DumpError {
     #[error("the server sent an unexpected reply to a read: {0}")]
     Reply(#[from] ReplyError),
     #[error(
-        "the dump is no exact copy, because events were trimmed or restored while it ran; delete the retention rules and dump again, or add --no-trims to get the events that are left. If nothing was trimmed, a stream has a gap from a restore: dump with --no-trims, and import with --renumber"
+        "the dump is no exact copy, because events were trimmed or restored while it ran; dump again, or add --no-trims to get the events that are left. If nothing was trimmed, a stream has a gap from a restore: dump with --no-trims, and import with --renumber"
     )]
     TrimsChanged,
+    #[error(
+        "events are trimmed faster than the dump reads them; delete the retention rules and dump again, or add --no-trims to get the events that are left"
+    )]
+    TrimsTooFast,
+    #[error("{0}; limit the dump with --prefix or --stream to streams that the user may read")]
+    StreamsNotPermitted(RespError),
     #[error("{0}; grant that permission, or add {1}")]
     NotPermitted(RespError, &'static str),
     #[error("failed to write to stdout: {0}")]
     Out(#[from] std::io::Error),
+}
+
+impl DumpError {
+    /// Explains a `NOPERM`. With `flags`, the dump does not need the refused command.
+    fn not_permitted(error: RespError, flags: &'static str) -> Self {
+        match error.to_string().contains("no permissions to run") {
+            true => Self::NotPermitted(error, flags),
+            false => Self::StreamsNotPermitted(error),
+        }
+    }
 }
 
 /// Prints a server's events. Returns the exit code: 0 success, 2 unreadable events were skipped, 3 failed.
@@ -177,6 +196,7 @@ async fn dump(
         remarks,
         last_position: None,
         coverage: None,
+        transaction: Vec::new(),
     };
     if filter.has_trims() {
         reader.read_with_trims(only.as_ref()).await?;
@@ -196,6 +216,7 @@ async fn dump(
     if reader.has_trimmed && !filter.has_trims() {
         reader.remarks.push(warnings::trimmed_warning(filter));
     }
+    reader.remarks.dedup();
     reader.remarks.extend(reader.last_position.map(|it| format!("last position: {it}")));
     reader.remarks.iter().for_each(|line| print_above_bar(console, &reader.bar, line));
     reader.bar.finish_and_clear();
@@ -219,7 +240,7 @@ async fn list_sources(
     let mut parts = Vec::new();
     for (source, end) in sources.into_iter().zip(ends) {
         match (read_position(&end)?, &source) {
-            (Some(last), _) => parts.push(BoundedSource { source, last }),
+            (Some(last), _) => parts.push(BoundedSource { source, first: 0, last }),
             (None, Source::Stream(id, _)) if id.as_str().contains('*') => {
                 return Err(DumpError::Argument(warnings::explain_wildcard("stream", id.as_str())));
             }
@@ -258,48 +279,24 @@ struct Dumper<'a, 'o> {
     last_position: Option<Position>,
     /// Set if the dump has trims.
     coverage: Option<Coverage>,
+    /// The events of the current transaction. They are printed at its end, because a trim line may have to precede them.
+    transaction: Vec<TaggedEvent>,
 }
 
 impl Dumper<'_, '_> {
-    async fn read_with_trims(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
-        let (mut coverage, prefixes) = (Coverage::default(), self.selector.prefixes.clone());
-        let is_possible = |info: &ServerInfo| info.has_feature(Feature::Trim) != Some(false);
-        // Listing streams scans the whole log, so skip it if nothing was ever trimmed.
-        if is_possible(&self.info) {
-            let mut streams = StreamLister::new(only, &prefixes);
-            while let Some(page) = streams.next_page(&mut self.peer).await? {
-                for (stream, first_version) in page.into_iter().filter(|(_, first)| *first > 0) {
-                    coverage.add_trimmed(&stream, first_version);
-                    self.out.print(format_trim_line(&stream, first_version), None)?;
-                }
-            }
-        }
-        self.coverage = Some(coverage);
-        self.read_all(only).await?;
-        let mut coverage = self.coverage.take().unwrap_or_default();
-        if !is_possible(&ServerInfo::fetch(&mut self.peer).await?) {
-            return Ok(());
-        }
-        let mut streams = StreamLister::new(only, &prefixes);
-        while let Some(page) = streams.next_page(&mut self.peer).await? {
-            for (stream, _) in page {
-                coverage.subtract_expected(&mut self.peer, &stream).await?;
-            }
-        }
-        if coverage.is_exact() { Ok(()) } else { Err(DumpError::TrimsChanged) }
-    }
-
     async fn read_all(&mut self, only: Option<&Source>) -> Result<(), DumpError> {
-        let parts = list_sources(&mut self.peer, only).await?;
+        let mut parts = list_sources(&mut self.peer, only).await?;
         if let Some(coverage) = &mut self.coverage {
-            coverage.set_ends(&parts, self.peer.partitions);
+            coverage.begin_round(&mut parts, self.peer.partitions);
         }
         self.bar.set_length(parts.iter().map(|part| part.last + 1).sum());
         // A single stream or partition is already in order.
         if self.filter.is_ordered() && only.is_none() {
-            return self.read_ordered(&parts).await;
+            self.read_ordered(&parts).await?;
+        } else {
+            self.read_sources(&parts).await?;
         }
-        self.read_sources(&parts).await
+        Ok(self.end_transaction()?)
     }
 
     async fn read_sources(&mut self, parts: &[BoundedSource]) -> Result<(), DumpError> {
@@ -310,7 +307,7 @@ impl Dumper<'_, '_> {
     }
 
     async fn read_source(&mut self, part: &BoundedSource) -> Result<(), DumpError> {
-        let BoundedSource { source, last } = part;
+        let BoundedSource { source, last, .. } = part;
         let mut next = self.start_position(part).await?;
         let mut gap: Option<(u64, RespError)> = None;
         while next <= *last {
@@ -323,8 +320,10 @@ impl Dumper<'_, '_> {
                 page => page?,
             };
             self.report_gap(source, gap.take(), next);
-            for event in page.events.iter().filter(|event| source.event_position(event) <= *last) {
-                self.print(event)?;
+            for event in
+                page.events.into_iter().filter(|event| source.event_position(event) <= *last)
+            {
+                self.print(event).await?;
             }
             self.has_trimmed |= page.trimmed > 0;
             let after = page.next.unwrap_or(u64::MAX).min(last + 1);
@@ -336,16 +335,24 @@ impl Dumper<'_, '_> {
     }
 
     /// Prints `event` if it passes the filters.
-    fn print(&mut self, event: &TaggedEvent) -> std::io::Result<()> {
-        if self.filter.is_in_time_range(event) && self.matches_filter(event) {
-            let mut line = json::encode_event(view_received(event), None);
+    async fn print(&mut self, event: TaggedEvent) -> Result<(), DumpError> {
+        if self.filter.is_in_time_range(&event) && self.matches_filter(&event) {
+            if self.transaction.last().is_some_and(|it| it.transaction_id != event.transaction_id) {
+                self.end_transaction()?;
+            }
+            self.cover(&event).await?;
+            self.transaction.push(event);
+        }
+        Ok(())
+    }
+
+    fn end_transaction(&mut self) -> std::io::Result<()> {
+        for event in self.transaction.drain(..) {
+            let mut line = json::encode_event(view_received(&event), None);
             if self.filter.is_ordered() {
                 line.boolean("ordered", true);
             }
             self.out.print(line, Some(event.transaction_id))?;
-            if let Some(coverage) = &mut self.coverage {
-                coverage.add_printed(event);
-            }
         }
         Ok(())
     }
@@ -359,9 +366,9 @@ impl Dumper<'_, '_> {
     /// prevents the seek.
     async fn start_position(
         &mut self,
-        BoundedSource { source, last }: &BoundedSource,
+        BoundedSource { source, first, last }: &BoundedSource,
     ) -> Result<u64, DumpError> {
-        let Some(since) = self.filter.since else { return Ok(0) };
+        let Some(since) = self.filter.since else { return Ok(*first) };
         let start = match self.peer.request(&source.seek_command(since)).await {
             Ok(found) => read_position(&found)?.unwrap_or(last + 1),
             Err(RespError::Refused { code: ErrorCode::ReadErr, .. }) => 0,

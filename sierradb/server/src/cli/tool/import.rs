@@ -1,7 +1,8 @@
 //! `sierradb import`: appends events from JSON to a running server.
 //!
-//! The input is read twice. The first pass stores nothing: `preflight` checks it, with `integrity` for dumps that lack lines and
-//! `stream_check` for streams that are out of order or collide. `dry_run` adds to this pass, and `--dry-run` ends after it.
+//! The input is read twice. The first pass stores nothing: `preflight` checks it, with `integrity` for dumps that lack lines,
+//! `stream_check` and `time_order` for events that are out of order or collide, and `derived_ids` for lines that another file
+//! has taken. `probe` looks up trimmed events for it. `dry_run` adds to this pass, and `--dry-run` ends after it.
 //!
 //! In both passes, a reader thread prepares the next batch. `source` reads the bytes, from a `spool` if they came through stdin.
 //! `decoder` decompresses and decodes them, `json_splitter` finds the JSON objects, `line` parses each into an event, `keys` chooses
@@ -22,10 +23,11 @@
 //!   error cuts short is not sent.
 //! - A partition key in the file is kept, unless `--rekey` converts it.
 //! - Only transactions that need `EWRITE` use it, so other events can be imported into an older server.
-//! - An import removes no content: it trims only its own placeholders, and erases only events that are stored empty.
+//! - An import removes no content: it trims only its placeholders and the file's events before them, and erases only events that are stored empty.
 
 mod batcher;
 mod decoder;
+mod derived_ids;
 mod dry_run;
 mod fields;
 mod format_hints;
@@ -36,11 +38,13 @@ mod line;
 mod missed_erasures;
 mod ordered;
 mod preflight;
+mod probe;
 mod removal;
 mod source;
 mod spool;
 mod stream_check;
 mod stream_order;
+mod time_order;
 
 use std::io::Write;
 use std::path::Path;
@@ -56,7 +60,6 @@ use crate::cli::tool::ImportArgs;
 use crate::cli::tool::dump::new_progress_bar;
 use crate::cli::tool::import::batcher::{Batch, BatchOptions, read_batches};
 use crate::cli::tool::import::dry_run::DryRun;
-use crate::cli::tool::import::integrity::MayLack;
 use crate::cli::tool::import::json_splitter::LineError;
 use crate::cli::tool::import::keys::{ForeignKeys, KeyPolicy};
 use crate::cli::tool::import::missed_erasures::MissedErasures;
@@ -74,6 +77,7 @@ pub(super) use batcher::{Append, InputError};
 pub(super) use integrity::DumpMarks;
 pub(super) use line::{EventLine, LineKind};
 pub(super) use ordered::{find_gap, interpret_failures, suit_ordered_mode, switch_ordered_mode};
+pub(super) use probe::UNREACHABLE_VERSION;
 pub(super) use removal::PendingRemovals;
 pub(super) use stream_order::{SerialStreams, Turn};
 
@@ -137,6 +141,10 @@ impl ImportReport {
         let InputDeviations { has_moved, is_renumbered, .. } = self.changes;
         let counts = [
             ("events of the file that this database has trimmed", stored.trimmed),
+            (
+                "lines that cannot be compared, because this database has erased their events",
+                stored.erased,
+            ),
             ("trimmed versions that were kept", stored.placeholders),
             (
                 "notices of erasures that were left out, because the server writes its own",
@@ -179,7 +187,9 @@ pub async fn run_import_on(
     let result = import(io, args, console, &mut outcome).await;
     let mut lines = Vec::from_iter(result.as_ref().err().map(|error| format!("error: {error}")));
     if let Some(stored) = outcome.stored {
-        lines.push(format_summary(stored));
+        // A failed import does not know about unanswered appends, or about later lines that an earlier run has stored.
+        let bound = if result.is_ok() { "" } else { "at least " };
+        lines.push(format!("{bound}{}", format_summary(stored)));
         lines.extend(outcome.detail_lines(stored));
     }
     lines.extend(result.as_ref().err().and_then(|error| next_step(args, &outcome, error)));
@@ -233,16 +243,11 @@ impl ImportArgs {
             (false, true) => ForeignKeys::Keep,
             (false, false) => ForeignKeys::Refuse,
         };
-        let may_lack = match (self.partial, self.renumber) {
-            (true, _) => MayLack::Anything,
-            (false, true) => MayLack::InnerLines,
-            (false, false) => MayLack::Nothing,
-        };
         let transaction_bytes = server.number("max_transaction_bytes");
         BatchOptions {
             name: self.source_name().to_owned(),
             keys: KeyPolicy::new(server, foreign),
-            may_lack,
+            is_partial: self.partial,
             placeholder_bytes: transaction_bytes.unwrap_or(ASSUMED_TRANSACTION_BYTES) / 2,
         }
     }

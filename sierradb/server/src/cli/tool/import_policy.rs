@@ -53,6 +53,8 @@ pub(super) enum EventPresence {
     Missing,
     Visible,
     Trimmed,
+    /// The event is erased, and its id is derived. So nothing shows that it had the content of this line.
+    Erased,
 }
 
 #[derive(Debug)]
@@ -231,6 +233,9 @@ impl VersionPolicy {
             Some(expected) if expected != event.stream_version => {
                 Err(version_mismatch(line, expected, event.stream_version))
             }
+            _ if event.is_erased && line.has_derived_id && line.has_content() => {
+                Ok(EventPresence::Erased)
+            }
             _ => Ok(EventPresence::Visible),
         }
     }
@@ -301,7 +306,7 @@ pub(super) fn explain_version(line: &EventLine, version: u64, visible: &Range<u6
             line.input_key, line.partition_key
         );
     }
-    if let LineKind::Trimmed { before } = line.kind {
+    if let LineKind::Trimmed { before, .. } = line.kind {
         return format!(
             "the file marks the first events of this stream as trimmed, but the database has visible events there; if they \
              should be trimmed here too, send ETRIM {} BEFORE {} PARTITION_KEY {}",
@@ -338,7 +343,7 @@ pub(super) fn explain_gap(version: u64, next: u64, is_dumped: bool) -> String {
 
 /// Builds the request for `append`. It uses `EWRITE` only if necessary, because older servers lack that command.
 /// `events` are the events of `append`, with their expected versions.
-fn build_request(
+pub(super) fn build_request(
     append: &Append,
     partition_key: Uuid,
     mut events: Vec<AppendEvent>,

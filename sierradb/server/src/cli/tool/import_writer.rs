@@ -26,17 +26,14 @@ use uuid::Uuid;
 use crate::base::limits::{IMPORT_WINDOW, IMPORT_WINDOW_BYTES, IMPORT_WINDOW_EVENTS};
 use crate::cli::tool::ServerArgs;
 use crate::cli::tool::import::{
-    Append, EventLine, PendingRemovals, SerialStreams, Turn, find_gap, interpret_failures,
-    suit_ordered_mode, switch_ordered_mode,
+    Append, EventLine, PendingRemovals, SerialStreams, Turn, UNREACHABLE_VERSION, find_gap,
+    interpret_failures, suit_ordered_mode, switch_ordered_mode,
 };
 use crate::cli::tool::import_policy::{
     AppendFailure, AppendLocation, EventPresence, RetryDecision, StreamState, StreamStates,
     VersionPolicy, VersionRanges, explain_wrongver, stream_key,
 };
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
-
-/// A version that no stream reaches. The server looks for duplicates before it checks versions.
-const UNREACHABLE_VERSION: ExpectedVersion = ExpectedVersion::Exact(1 << 62);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
@@ -56,6 +53,8 @@ pub(super) struct StoredCounts {
     pub(super) before: u64,
     /// Events that were stored before this import began, and have since been trimmed.
     pub(super) trimmed: u64,
+    /// Lines whose derived ids belong to erased events.
+    pub(super) erased: u64,
     /// Placeholder events for versions that the file marks as trimmed. They are not included in the other counts.
     pub(super) placeholders: u64,
 }
@@ -499,6 +498,7 @@ impl<'a> ImportWriter<'a> {
             match presence {
                 EventPresence::Missing => rest.push(line),
                 EventPresence::Trimmed => self.count_line(&line, |stored| &mut stored.trimmed),
+                EventPresence::Erased => self.count_line(&line, |stored| &mut stored.erased),
                 EventPresence::Visible => {
                     self.removals.add(&line);
                     self.count_line(&line, |stored| &mut stored.before);

@@ -1,8 +1,11 @@
 //! End-to-end tests of `sierradb dump` and `sierradb import`.
 
+mod continued;
+mod derived_ids;
 mod exact;
 mod printing;
 mod refusals;
+mod retention;
 
 use std::io::Write;
 use std::path::Path;
@@ -167,7 +170,7 @@ fn import_checks_stream_versions_unless_it_renumbers() {
         .reports("--renumber");
     assert_eq!(new.resp3().call("ESVER s"), Value::Null);
 
-    import(&new, last, &["--renumber"]).exits(0);
+    import(&new, last, &["--renumber", "--partial"]).exits(0);
     assert_eq!(payloads(&mut new.resp3(), "s"), ["2"]);
     import(&new, &dumped, &[])
         .exits(3)

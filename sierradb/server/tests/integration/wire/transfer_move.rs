@@ -492,17 +492,3 @@ fn import_skips_and_counts_events_that_the_database_has_already_trimmed() {
     .exits(3)
     .reports("this version is trimmed");
 }
-
-#[test]
-fn a_dump_fails_if_a_stream_is_trimmed_while_it_runs() {
-    let (server, mut client) = connected();
-    let event = format!(" EVENT s E PAYLOAD {}", "x".repeat(400));
-    send(&mut client, &format!("EWRITE *{}", event.repeat(1_000)));
-    send(&mut client, "ETRIM s BEFORE 1");
-    let words = ["dump"];
-    let mut child = tool(&server, "/".as_ref(), &words).spawn().unwrap();
-    // The dump's output exceeds the pipe buffer, so the tool stays blocked mid-dump until the test reads the rest.
-    std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
-    send(&mut client, "ETRIM s BEFORE 900");
-    Outcome::new(child.wait_with_output().unwrap()).exits(3).reports("trimmed or restored while");
-}

@@ -54,7 +54,7 @@ impl Dumper<'_, '_> {
                 DumpError::Corrupt(error)
             }
             DumpError::Peer(error @ RespError::Refused { code: ErrorCode::NoPerm, .. }) => {
-                DumpError::NotPermitted(error, "--unordered")
+                DumpError::not_permitted(error, "--unordered")
             }
             error => error,
         })?;
@@ -81,7 +81,7 @@ impl Dumper<'_, '_> {
                 ends.insert(id, part.last + 1);
             }
         }
-        self.last_position = read.with_position.then(|| self.filter.after.unwrap_or(BEFORE_ALL));
+        self.last_position = read.with_position.then(|| self.start().unwrap_or(BEFORE_ALL));
         let max_late = self.io.knob(site!("dump.late_events"), MAX_LATE_EVENTS, 2);
         let mut late = Vec::<(TaggedEvent, Option<Position>)>::new();
         let (mut has_skipped, mut has_gap) = (false, false);
@@ -104,7 +104,10 @@ impl Dumper<'_, '_> {
                 late.push((event, if read.with_position { read_positioned(map)? } else { None }));
                 for (event, position) in late.drain(..due) {
                     if self.filter.is_in_time_range(&event) {
-                        self.print(&event)?;
+                        if let Some(first) = position.filter(|_| self.is_at_continuation()) {
+                            self.out.predecessor = self.find_predecessor(first).await?;
+                        }
+                        self.print(event).await?;
                         (self.last_position, has_gap) = (position, has_skipped);
                     } else {
                         has_skipped = true;
@@ -147,16 +150,26 @@ impl Dumper<'_, '_> {
         }
     }
 
-    fn ordered_command(&self, selector: Selector) -> EAllFiltered {
+    /// Returns the position after which the current round begins.
+    fn start(&self) -> Option<Position> {
+        self.last_position.filter(|_| self.coverage.is_some()).or(self.filter.after)
+    }
+
+    /// Returns whether the dump continues another one, and has no event yet.
+    fn is_at_continuation(&self) -> bool {
+        self.filter.after.is_some_and(|it| it != BEFORE_ALL && Some(it) == self.last_position)
+    }
+
+    pub(super) fn ordered_command(&self, selector: Selector) -> EAllFiltered {
         let all = EAll { cursor: Cursor::default(), count: Some(self.page_events) };
         let mut read = EAllFiltered::new(all, selector.into());
         read.is_ordered = true;
-        read.start = self.filter.after.filter(|it| *it != BEFORE_ALL).map(AllStart::Position);
+        read.start = self.start().filter(|it| *it != BEFORE_ALL).map(AllStart::Position);
         read.filter.since_ms = self.filter.since;
         read
     }
 
-    async fn request_page(&mut self, read: &EAllFiltered) -> Result<Value, RespError> {
+    pub(super) async fn request_page(&mut self, read: &EAllFiltered) -> Result<Value, RespError> {
         self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
         self.peer.next_reply().await
     }

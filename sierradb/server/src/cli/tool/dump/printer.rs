@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use crate::base::debug::json_line::JsonLine;
 use crate::cli::tool::ToolOutput;
+use crate::cli::tool::dump::{AFTER_FIELD, Predecessor};
 
 /// The only field of the last line of a failed dump. Its value is the reason.
 pub(in crate::cli::tool) const FAILURE_FIELD: &str = "dump_failed";
@@ -52,6 +53,7 @@ pub(super) struct Printer<'a> {
     /// The length of the marks with which that line ends.
     marks_len: usize,
     pub(super) key_rule: Option<String>,
+    pub(super) predecessor: Option<Predecessor>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,6 +90,7 @@ impl<'a> Printer<'a> {
             number: 0,
             marks_len: 0,
             key_rule: None,
+            predecessor: None,
         }
     }
 
@@ -102,6 +105,9 @@ impl<'a> Printer<'a> {
         }
         if let Some(rule) = self.key_rule.take() {
             line.text(KEY_RULE_FIELD, &rule);
+        }
+        if let Some(event) = self.predecessor.take() {
+            line.text(AFTER_FIELD, &event.to_string());
         }
         self.push(line);
         // The marks take the place of the closing brace and the line feed.

@@ -72,8 +72,7 @@ impl<'a> StreamLister<'a> {
         let mut questions = Vec::new();
         for stream in page.streams {
             if partition.is_none_or(|it| it == PartitionId::of_key(stream.partition_key, count)) {
-                let id = StreamId::from_bytes(stream.stream_id);
-                let id = id.map_err(|error| DumpError::Argument(error.to_string()))?;
+                let id = parse_stream_id(stream.stream_id)?;
                 questions.push(esinfo_command(id, Some(stream.partition_key)));
             }
         }
@@ -83,9 +82,10 @@ impl<'a> StreamLister<'a> {
 
 fn explain_refusal(error: RespError) -> DumpError {
     match error {
-        RespError::Refused { code: ErrorCode::NoPerm, .. } => {
-            DumpError::NotPermitted(error, "--no-trims")
-        }
+        RespError::Refused { code: ErrorCode::NoPerm, .. } => DumpError::not_permitted(
+            error,
+            "--no-trims, and also --unordered if the user may not run EALL",
+        ),
         RespError::Refused { code: ErrorCode::ReadErr, .. } => DumpError::Corrupt(error),
         error => error.into(),
     }
@@ -100,7 +100,11 @@ fn disjoint_prefixes(prefixes: &[Bytes]) -> Vec<Bytes> {
     sorted
 }
 
-fn esinfo_command(stream_id: StreamId, partition_key: Option<Uuid>) -> Command {
+pub(super) fn parse_stream_id(id: Bytes) -> Result<StreamId, DumpError> {
+    StreamId::from_bytes(id).map_err(|error| DumpError::Argument(error.to_string()))
+}
+
+pub(super) fn esinfo_command(stream_id: StreamId, partition_key: Option<Uuid>) -> Command {
     Command::ESInfo(ESInfo { stream_id, partition_key })
 }
 

@@ -1,5 +1,7 @@
 //! Groups the input into batches of appends. It runs on its own thread, and reads ahead while the previous batch is stored.
 
+use std::ops::Range;
+
 use bytes::BytesMut;
 use sierradb_protocol::PartitionId;
 use tokio::sync::mpsc::Sender;
@@ -7,9 +9,10 @@ use uuid::Uuid;
 
 use crate::base::knobs::IMPORT_BATCH_APPENDS;
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS};
+use crate::cli::tool::dump::Predecessor;
 use crate::cli::tool::import::decoder::InputDecoder;
 use crate::cli::tool::import::format_hints;
-use crate::cli::tool::import::integrity::{Completeness, MayLack};
+use crate::cli::tool::import::integrity::Completeness;
 use crate::cli::tool::import::json_splitter::{JsonSplitter, LineError, RawObject};
 use crate::cli::tool::import::keys::KeyPolicy;
 use crate::cli::tool::import::line::{EventLine, InputPosition, LineKind};
@@ -31,7 +34,8 @@ pub(super) struct BatchOptions {
     /// The source name, which is hashed into the ids of events without an `event_id`.
     pub(super) name: String,
     pub(super) keys: KeyPolicy,
-    pub(super) may_lack: MayLack,
+    /// Whether dumps may lack lines.
+    pub(super) is_partial: bool,
     /// The maximum size of a transaction that stores placeholders for trimmed events.
     pub(super) placeholder_bytes: usize,
 }
@@ -65,8 +69,10 @@ pub(in crate::cli::tool) struct Batch {
     /// The number of input bytes read up to the end of this batch.
     pub(in crate::cli::tool) position: u64,
     pub(in crate::cli::tool) is_last: bool,
-    /// The line of the input's first event without an id, and the id that earlier releases gave it.
-    pub(super) first_derived: Option<(u64, Uuid)>,
+    /// The input's first event without an id, and the ids that earlier releases may have given it.
+    pub(super) first_derived: Option<(EventLine, [Uuid; 2])>,
+    /// The first line of each dump that continues one outside the input, and the last event of that one.
+    pub(super) continued: Vec<(EventLine, Predecessor)>,
     /// The number of erasure notices (events that the server appends after an `EERASE`) that were left out of this
     /// batch.
     pub(in crate::cli::tool) notices: u64,
@@ -89,8 +95,9 @@ pub(super) async fn read_batches(
     sender: Sender<Result<Batch, InputError>>,
 ) {
     let mut gatherer = Batcher {
-        completeness: Completeness::new(rules.may_lack),
+        completeness: Completeness::new(rules.is_partial),
         objects: 0,
+        first_object: None,
         has_derived_ids: false,
         has_warned: false,
         rules,
@@ -115,6 +122,7 @@ struct Batcher {
     completeness: Completeness,
     /// The number of objects so far.
     objects: u64,
+    first_object: Option<Vec<u8>>,
     has_derived_ids: bool,
     has_warned: bool,
     /// The current transaction, which later lines may extend.
@@ -170,8 +178,8 @@ impl Batcher {
     async fn add_object(&mut self, found: &RawObject) -> Result<bool, String> {
         if let Some(line) = self.parse(found)? {
             match line.kind {
-                LineKind::Trimmed { before } => {
-                    return Ok(self.add_placeholders(&line, before).await);
+                LineKind::Trimmed { from, before } => {
+                    return Ok(self.add_placeholders(&line, from..before).await);
                 }
                 LineKind::Event | LineKind::Erased => self.add_line(line)?,
             }
@@ -199,15 +207,20 @@ impl Batcher {
         let place = InputPosition { source: name.as_bytes(), line: *line, nth: self.objects };
         self.objects += 1;
         let mut line = EventLine::parse(text, place, keys)?;
-        if line.has_derived_id && !line.is_placeholder() && !self.has_derived_ids {
-            self.has_derived_ids = true;
-            self.batch.first_derived = Some((line.number, place.former_event_id(text)));
-        }
+        let first = self.first_object.get_or_insert_with(|| text.to_vec());
+        let is_first_derived =
+            line.has_derived_id && !line.is_placeholder() && !self.has_derived_ids;
+        let former_ids = is_first_derived.then(|| place.former_event_ids(text, first));
         if line.marks.number == Some(1) {
             keys.dumped_rule = line.marks.key_rule;
         }
         if let Some(gap) = self.completeness.check_line(line.number, line.marks) {
             self.batch.gap = Some(gap);
+        }
+        if let Some(event) = self.completeness.required_event(&line) {
+            let partition_key = keys.convert_key(&line.event.stream_id, line.partition_key);
+            let partition_key = partition_key.unwrap_or(line.partition_key);
+            self.batch.continued.push((EventLine { partition_key, ..line.clone() }, event));
         }
         if line.is_in_notice_stream() {
             if line.has_notice_name() || line.is_placeholder() {
@@ -227,6 +240,9 @@ impl Batcher {
             line.version = None;
         }
         self.choose_key(&mut line)?;
+        if let Some(ids) = former_ids {
+            (self.has_derived_ids, self.batch.first_derived) = (true, Some((line.clone(), ids)));
+        }
         if !self.has_warned
             && line.position.is_none()
             && let Some(warning) = format_hints::escaping_warning(text)
@@ -237,13 +253,13 @@ impl Batcher {
         Ok(Some(line))
     }
 
-    /// Adds one for each version below `before`. Returns false if the receiver was dropped.
-    async fn add_placeholders(&mut self, line: &EventLine, before: u64) -> bool {
+    /// Adds one for each of the `versions`. Returns false if the receiver was dropped.
+    async fn add_placeholders(&mut self, line: &EventLine, versions: Range<u64>) -> bool {
         self.end_transaction();
         let size_bytes = line.size_bytes();
         let count = (self.rules.placeholder_bytes / size_bytes).clamp(1, PLACEHOLDERS_PER_APPEND);
-        for first in (0..before).step_by(count) {
-            let lines = (first..before).take(count).map(|it| line.placeholder(it)).collect();
+        for first in versions.clone().step_by(count) {
+            let lines = (first..versions.end).take(count).map(|it| line.placeholder(it)).collect();
             self.open = Some(Append::new(lines));
             self.end_transaction();
             if !self.send_if_full().await {

@@ -6,11 +6,13 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::cli::tool::dump::{END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
+use crate::cli::tool::dump::{
+    AFTER_FIELD, END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD, TRIMMED_FROM_FIELD,
+};
 use crate::cli::tool::import::format_hints;
 
 /// The accepted field names: exactly those in `dump` output and pub/sub messages.
-const NAMES: [&str; 22] = [
+const NAMES: [&str; 24] = [
     "event_id",
     "partition_key",
     "partition_id",
@@ -30,6 +32,8 @@ const NAMES: [&str; 22] = [
     "cursor",
     "ordered",
     "trimmed_before",
+    TRIMMED_FROM_FIELD,
+    AFTER_FIELD,
     NUMBER_FIELD,
     END_FIELD,
     KEY_RULE_FIELD,

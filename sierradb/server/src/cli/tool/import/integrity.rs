@@ -2,15 +2,17 @@
 //!
 //! Several dumps may follow each other. Lines without marks, as from other programs, are not checked.
 
+use std::collections::BTreeMap;
+
 use sierradb_protocol::KeyRule;
 
-use crate::cli::tool::dump::{END_FIELD, FAILURE_FIELD, NUMBER_FIELD};
+use crate::cli::tool::dump::{END_FIELD, FAILURE_FIELD, NUMBER_FIELD, Predecessor};
+use crate::cli::tool::import::EventLine;
 use crate::cli::tool::import::json_splitter::LineError;
 
 const DUMP_AGAIN_HINT: &str = "make the dump again";
 
-const PARTIAL_HINT: &str =
-    "Get a complete copy, or add --partial if you have filtered or split it on purpose";
+const PARTIAL_HINT: &str = "Get a complete copy, or add --partial if you have filtered or split it on purpose, or made it with --skip-damaged";
 
 /// What `dump` adds to a line.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -19,33 +21,41 @@ pub(in crate::cli::tool) struct DumpMarks {
     pub(super) is_end: bool,
     /// The key rule of the dumped database, in the first line.
     pub(super) key_rule: Option<KeyRule>,
-}
-
-/// The lines that a dump may lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum MayLack {
-    Nothing,
-    /// Any but its last one. `--renumber` is given for streams that lack events, but a cut is always an accident.
-    InnerLines,
-    Anything,
+    /// In the first line of a continued dump.
+    pub(super) predecessor: Option<Predecessor>,
 }
 
 /// Follows the marks of the input. It reports only the first fault, because the remedy is the same for all.
 pub(super) struct Completeness {
-    may_lack: MayLack,
+    is_stopped: bool,
     /// The input line and the number of the last marked line, unless that has ended its dump.
     open: Option<(u64, u64)>,
+    /// The highest sequence so far in each partition of the dumped database.
+    sequences: BTreeMap<u16, u64>,
 }
 
 impl Completeness {
-    pub(super) fn new(may_lack: MayLack) -> Self {
-        Self { may_lack, open: None }
+    pub(super) fn new(is_partial: bool) -> Self {
+        Self { is_stopped: is_partial, open: None, sequences: BTreeMap::new() }
+    }
+
+    /// Returns the event that the database must have, if `line` continues a dump that is not earlier in the input.
+    pub(super) fn required_event(&mut self, line: &EventLine) -> Option<Predecessor> {
+        let is_missing = |Predecessor { position: (partition, sequence), .. }: &Predecessor| {
+            !self.is_stopped && self.sequences.get(partition).is_none_or(|last| last < sequence)
+        };
+        let required = line.marks.predecessor.filter(is_missing);
+        if let Some((partition, sequence)) = line.position {
+            let last = self.sequences.entry(partition).or_default();
+            *last = sequence.max(*last);
+        }
+        required
     }
 
     pub(super) fn check_line(&mut self, line: u64, marks: DumpMarks) -> Option<LineError> {
-        let number = marks.number.filter(|_| self.may_lack != MayLack::Anything)?;
+        let number = marks.number.filter(|_| !self.is_stopped)?;
         let expected = self.open.map_or(1, |(_, last)| last.saturating_add(1));
-        if number == expected || number > expected && self.may_lack == MayLack::InnerLines {
+        if number == expected {
             self.open = (!marks.is_end).then_some((line, number));
             return None;
         }
@@ -66,7 +76,7 @@ impl Completeness {
 
     /// Ends the check, for example because the marks of an invalid line are unknown.
     pub(super) fn stop(&mut self) {
-        *self = Self::new(MayLack::Anything);
+        *self = Self::new(true);
     }
 }
 

@@ -12,7 +12,9 @@ use sierradb_protocol::{EventName, KeyRule, StreamId, check_tags};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::cli::tool::dump::{END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
+use crate::cli::tool::dump::{
+    AFTER_FIELD, END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD, Predecessor, TRIMMED_FROM_FIELD,
+};
 use crate::cli::tool::import::fields::Fields;
 use crate::cli::tool::import::integrity::DumpMarks;
 use crate::cli::tool::import::keys::KeyPolicy;
@@ -23,11 +25,12 @@ use crate::cli::tool::time::{check_range, parse_time, reject_seconds};
 const PLACEHOLDER_NAME: &str = "sierradb.trimmed";
 
 /// The only fields allowed in an input line that describes a trimmed stream, that is, a line with `trimmed_before`.
-const TRIM_FIELDS: [&str; 7] = [
+const TRIM_FIELDS: [&str; 8] = [
     "stream_id",
     "partition_key",
     "timestamp",
     "trimmed_before",
+    TRIMMED_FROM_FIELD,
     NUMBER_FIELD,
     END_FIELD,
     KEY_RULE_FIELD,
@@ -40,9 +43,9 @@ pub(in crate::cli::tool) enum LineKind {
     Event,
     /// An event that is stored without content and then erased.
     Erased,
-    /// The trimmed start of a stream. The line becomes a [placeholder](EventLine::placeholder) for each version below
-    /// `before`.
-    Trimmed { before: u64 },
+    /// The trimmed start of a stream. The line becomes a [placeholder](EventLine::placeholder) for each version in
+    /// `from..before`. Earlier lines have the lower versions.
+    Trimmed { from: u64, before: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,7 +162,7 @@ impl EventLine {
     }
 
     /// Returns whether the event has a payload, metadata or tags, which an erasure would remove.
-    pub(super) fn has_content(&self) -> bool {
+    pub(in crate::cli::tool) fn has_content(&self) -> bool {
         !(self.event.payload.is_empty() && self.event.metadata.is_empty() && self.tags.is_empty())
     }
 
@@ -197,9 +200,10 @@ impl InputPosition<'_> {
         hash_to_id(&[&self.nth.to_le_bytes(), self.source])
     }
 
-    /// Returns the id that releases up to 0.8.0 gave the object `text`, if it is the first on its line.
-    pub(super) fn former_event_id(&self, text: &[u8]) -> Uuid {
-        hash_to_id(&[text, b"\n", &self.line.to_le_bytes(), self.source])
+    /// Returns the ids that releases up to 0.8.0 gave the object `text`, if it is the first on its line: with this source
+    /// name, and without one, for which they took the text of the input's `first` object.
+    pub(super) fn former_event_ids(&self, text: &[u8], first: &[u8]) -> [Uuid; 2] {
+        [self.source, first].map(|name| hash_to_id(&[text, b"\n", &self.line.to_le_bytes(), name]))
     }
 }
 
@@ -226,14 +230,21 @@ fn format_json_error(error: &serde_json::Error) -> String {
 }
 
 fn parse_kind(fields: &Fields<'_>) -> Result<LineKind, String> {
+    let from = fields.get(TRIMMED_FROM_FIELD).map(|it| parse_number(TRIMMED_FROM_FIELD, it));
     let Some(json) = fields.get("trimmed_before") else {
+        if from.is_some() {
+            return Err(format!("{TRIMMED_FROM_FIELD} needs trimmed_before"));
+        }
         return Ok(if parse_bool(fields, "erased")? { LineKind::Erased } else { LineKind::Event });
     };
     match fields.names().find(|name| !TRIM_FIELDS.contains(name)) {
         Some(name) => {
             Err(format!("a line with trimmed_before is no event, so it cannot have {name}"))
         }
-        None => Ok(LineKind::Trimmed { before: parse_number("trimmed_before", json)? }),
+        None => Ok(LineKind::Trimmed {
+            from: from.unwrap_or(Ok(0))?,
+            before: parse_number("trimmed_before", json)?,
+        }),
     }
 }
 
@@ -242,6 +253,12 @@ fn parse_marks(fields: &Fields<'_>) -> Result<DumpMarks, String> {
         number: fields.get(NUMBER_FIELD).map(|it| parse_number(NUMBER_FIELD, it)).transpose()?,
         is_end: parse_bool(fields, END_FIELD)?,
         key_rule: string_field(fields, KEY_RULE_FIELD)?.and_then(|name| KeyRule::named(&name)),
+        predecessor: string_field(fields, AFTER_FIELD)?
+            .map(|it| {
+                Predecessor::parse(&it)
+                    .ok_or_else(|| format!("{AFTER_FIELD} is not what dump has written"))
+            })
+            .transpose()?,
     })
 }
 

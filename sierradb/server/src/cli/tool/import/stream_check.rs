@@ -181,6 +181,13 @@ impl StreamLines {
         if version < next {
             return self.check_repetition(id, line, version, next);
         }
+        // The trim after a placeholder must hit only events of the file.
+        let is_whole = matches!(self.versions.as_slice(), [all] if *all == (0..version));
+        if line.event_id.is_none() && version > 0 && !is_whole {
+            return Some(format!(
+                "the line trims stream {id}, but the file lacks some of its versions below {version}; import the whole dump"
+            ));
+        }
         // Events without a version can have filled the gap.
         if version > next && rejects_gaps && line.is_version_required && !self.has_open_versions {
             let remedy = explain_gap(version, next, line.is_dumped);

@@ -61,7 +61,11 @@ fn line(stream: &str, version: u64, id: u64) -> String {
 }
 
 /// Runs a tool through a proxy, which calls `before` with each request before it passes the request on.
-fn run_intercepted(server: &TestServer, line: &str, mut before: impl FnMut(&[String])) -> Outcome {
+pub(super) fn run_intercepted(
+    server: &TestServer,
+    line: &str,
+    mut before: impl FnMut(&[String]),
+) -> Outcome {
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, far) = (proxy.local_addr().unwrap(), TcpStream::connect(server.addr()).unwrap());
     // The proxy must end even if `before` panics.
@@ -112,7 +116,7 @@ fn an_import_without_versions_keeps_the_order_of_a_stream_beside_another_writer(
 }
 
 #[test]
-fn a_dump_with_trims_fails_only_if_a_concurrent_trim_or_its_undoing_changes_what_it_reads() {
+fn a_dump_with_trims_fails_if_the_undoing_of_a_trim_changes_what_it_reads() {
     let append = "EWRITE * EVENT s E EVENT s E EVENT s E EVENT s E";
     // One request comes just before the dump reads the events, and one just after.
     let cases = [
@@ -284,7 +288,10 @@ fn an_ordered_import_fails_at_a_gap_and_leaves_it_open() {
     assert!(!conflict.exits(3).stderr.contains("cannot be moved"));
     let file = lost + &kept;
     for _ in 0..2 {
-        import_file(&server, &file, &[]).exits(3).reports("line 2 is stored but line 1 is not");
+        import_file(&server, &file, &[])
+            .exits(3)
+            .reports("line 2 is stored but line 1 is not")
+            .reports("at least 0 events are stored");
     }
     import_file(&server, &file, &["--unordered"]).exits(0).reports("1 new");
 }

@@ -3,19 +3,18 @@
 use sierradb_protocol::Value;
 
 use super::exact::{import_file, streams};
-use super::{dump, history, import, last_position, payloads, run, tool, try_dump};
-use crate::process::{Outcome, TestDir};
+use super::{dump, import, last_position, run, tool, try_dump};
 use crate::resp::{Fields, integer};
 use crate::wire::harness::{TestServer, connected};
 use crate::wire::keys::{BRACES, SINGLE};
 
-fn event(stream: &str, fields: &str) -> String {
+pub(super) fn event(stream: &str, fields: &str) -> String {
     format!("{{\"stream_id\":\"{stream}\",\"event_name\":\"E\",{fields}}}\n")
 }
 
 /// Asserts that an empty database refuses `input` with `cause`: as a file, compressed in a pipe, and in a dry run.
 #[track_caller]
-fn assert_refused(server: &TestServer, input: &str, flags: &[&str], cause: &str) {
+pub(super) fn assert_refused(server: &TestServer, input: &str, flags: &[&str], cause: &str) {
     import_file(server, input, flags).exits(3).reports(cause).reports("Nothing was imported");
     let pipe = tool(server, "/".as_ref(), &[&["import", "-"], flags].concat());
     run(pipe, zstd::encode_all(input.as_bytes(), 0).unwrap()).exits(3).reports(cause);
@@ -65,11 +64,12 @@ fn a_dump_that_lacks_any_line_is_refused() {
     ] {
         assert_refused(&new, &String::from_iter(kept.iter().map(|it| lines[*it])), &[], cause);
     }
-    assert_refused(&new, lines[0], &["--renumber"], "--partial");
+    for part in [&lines[..1], &lines[1..]] {
+        assert_refused(&new, &part.concat(), &["--renumber"], "--partial");
+    }
     import(&new, &both, &[]).exits(0).reports("4 new");
     import(&new, "", &[]).exits(0);
     import(&TestServer::start(), lines[0], &["--partial"]).exits(0).reports("1 new");
-    import(&TestServer::start(), &lines[1..].concat(), &["--renumber"]).exits(0).reports("3 new");
 }
 
 #[test]
@@ -90,6 +90,18 @@ fn a_file_with_the_newest_event_first_is_refused() {
     let falling = file("timestamp", &[1_729_247_400_001, 1_729_247_400_000]);
     assert_refused(&server, &falling, &[], "line 2: timestamp falls");
     import(&server, &falling.replace('}', ",\"ordered\":true}"), &[]).exits(0);
+}
+
+#[test]
+fn a_file_with_the_newest_event_first_is_refused_although_each_stream_has_one_event() {
+    let server = TestServer::start();
+    let line =
+        |n: u64| event(&format!("s{n}"), &format!("\"timestamp\":{}", 1_729_247_400_000 + n));
+    let falling = String::from_iter((1..10).rev().map(line));
+    assert_refused(&server, &falling, &[], "timestamp falls through the whole file");
+    import(&server, &String::from_iter([3, 2, 1].map(line)), &["--dry-run"]).exits(0);
+    import(&server, &(line(0) + &falling), &["--dry-run"]).exits(0);
+    import(&server, &falling, &["--unordered"]).exits(0);
 }
 
 #[test]
@@ -132,48 +144,6 @@ fn rekey_refuses_to_merge_two_streams_and_names_both() {
     import(&new, &first, &["--rekey"]).exits(0);
     let said = import(&new, &second, &["--rekey"]).exits(3).reports("--rekey would merge").stderr;
     assert!(!said.contains("--renumber"), "{said}");
-}
-
-#[test]
-fn derived_ids_depend_on_the_source_name_and_the_place_but_not_on_the_content() {
-    let (server, dir) = (TestServer::start(), TestDir::new());
-    let file = |numbers: &[u8]| {
-        String::from_iter(
-            numbers.iter().map(|it| event(&format!("s{it}"), &format!("\"payload\":{it}"))),
-        )
-    };
-    let import = |server: &TestServer, content: &str, flags: &[&str]| -> Outcome {
-        dir.write("a b.jsonl", content);
-        run(tool(server, &dir, &[&["import", "a b.jsonl"], flags].concat()), "")
-    };
-    let same = ["--source", "a b.jsonl"];
-    import(&server, &file(&[1, 2]), &[]).exits(0).reports("2 new");
-    import(&server, &file(&[1, 3]), &[]).exits(3).reports("--source='a b.jsonl'");
-    import(&server, &file(&[1, 9, 2]), &same)
-        .exits(3)
-        .reports("line 2: ")
-        .reports("stores every line again");
-    assert_eq!(streams(&server), 2);
-    import(&server, &format!("\n{}", file(&[1, 2, 3])), &same).exits(0).reports("1 new, 2 already");
-    import(&server, &file(&[1, 4]), &["--source", "other"]).exits(0).reports("2 new");
-    assert_eq!(payloads(&mut server.resp3(), "s1"), ["1", "1"]);
-
-    let other = TestServer::start();
-    import(&other, &file(&[7]), &[]).exits(0);
-    let first_id = |server| {
-        history(&dump(server, &[])).into_iter().map(|it| it["event_id"].clone()).collect::<Vec<_>>()
-    };
-    assert!(first_id(&server).contains(&first_id(&other)[0]));
-}
-
-#[test]
-fn a_file_that_an_earlier_release_has_imported_is_not_stored_again() {
-    let (server, mut client) = connected();
-    // Release 0.8.0 gave the line this id.
-    client.store("EAPPEND s E EVENT_ID 4a1d66bf-72e0-8a08-922a-5e314a2fe960 PAYLOAD 1");
-    import(&server, &event("s", "\"payload\":1"), &["--source", "a"])
-        .exits(3)
-        .reports("stored twice");
 }
 
 #[test]
