@@ -58,7 +58,9 @@ impl Notes {
                 | b"enabled-redaction"
                 | b"enabled-trim",
             ) => bucket == 0 && self.count_flag_notes() < MAX_FLAG_NOTES,
-            (b"features", b"login-required" | b"login-optional") => bucket == 0,
+            (b"features", b"login-required" | b"login-optional" | b"login-overrides") => {
+                bucket == 0
+            }
             (b"users", b"part" | b"replaced" | b"changed") => bucket == 0,
             (b"groups", b"created" | b"updated" | b"deleted") => bucket == 0,
             (b"progress", b"progress") | (b"removals", _) => true,

@@ -32,6 +32,10 @@ pub enum UsersError {
         "this database needs a login, but neither auth.password (SIERRA_AUTH_PASSWORD) nor tls.client_ca_file is set, so anyone could read its events. Set the one that it had, or define the default user in {path} or auth.users. To open the server on purpose, add this line to that file: user default on nopass ~* +@all", path = path.display()
     )]
     LoginForgotten { path: PathBuf },
+    #[error(
+        "this database needs a login, but neither auth.password (SIERRA_AUTH_PASSWORD) nor tls.client_ca_file is set. The line that gives the default user nopass does not open it, because it has had one of these settings despite such a line. Set the one that it had. To open the server on purpose, delete {marker}, start the server, and send ACL SETUSER default nopass from its machine", marker = marker.display()
+    )]
+    NopassOverridden { marker: PathBuf },
     #[error("{path} is missing: restore it, or send ACL SAVE to write the users of this server into it", path = path.display())]
     Missing { path: PathBuf },
     #[error("another process is changing {path}; retry", path = path.display())]

@@ -1,7 +1,7 @@
 //! The marker files `users.*` in the data directory. The server checks only whether they exist,
 //! and ignores their content.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use sierradb::backup::AccessFile;
 use sierradb::{Database, Feature};
@@ -37,6 +37,13 @@ pub(crate) const USERS_CLOSED: MarkerFile = MarkerFile {
     text: "This database was restored from one that needs a login. Until it has one, it refuses clients on other machines.\n",
 };
 
+/// Marks a database whose settings have required a login although a line gave `default` `nopass`, until it is opened on
+/// purpose.
+pub(crate) const USERS_OVERRIDDEN: MarkerFile = MarkerFile {
+    name: "users.overridden",
+    text: "This database has needed a login although its default user had nopass. Only ACL SETUSER default nopass opens it to other machines again.\n",
+};
+
 /// Marks a recovered directory, whose log can have newer users than its users file.
 pub(crate) const USERS_RECOVERED: MarkerFile = MarkerFile {
     name: "users.recovered",
@@ -56,8 +63,12 @@ impl MarkerFile {
         AccessFile { name: self.name, text: is_set.then(|| self.text.to_owned()) }
     }
 
+    pub(crate) fn path(&self, dir: &Path) -> PathBuf {
+        dir.join(self.name)
+    }
+
     pub(crate) async fn exists(&self, io: &Io, dir: &Path) -> Result<bool, DiskError> {
-        match io.disk().open(&dir.join(self.name), OpenOptions::READ).await {
+        match io.disk().open(&self.path(dir), OpenOptions::READ).await {
             Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
             opened => opened.map(|_| true),
         }
@@ -65,7 +76,7 @@ impl MarkerFile {
 
     /// Creates or removes the marker. Durable on return.
     pub(crate) async fn set(&self, io: &Io, dir: &Path, is_set: bool) -> Result<(), DiskError> {
-        let (disk, path) = (io.disk(), dir.join(self.name));
+        let (disk, path) = (io.disk(), self.path(dir));
         match (self.exists(io, dir).await?, is_set) {
             (false, true) => {
                 let file = disk.open(&path, OpenOptions::OPEN_OR_CREATE).await?;

@@ -64,6 +64,18 @@ impl User {
         self.command_rules.iter().rev().find(decides).is_some_and(|rule| rule.starts_with('+'))
     }
 
+    /// Drops the grants since `before` that the other rules already give, as a request for `default` without `nopass` does.
+    pub(super) fn drop_idle_grants(&mut self, before: &Self) {
+        for rule in self.command_rules.clone() {
+            let mut without = self.clone();
+            without.command_rules.retain(|it| *it != rule);
+            let is_new = rule.starts_with('+') && !before.command_rules.contains(&rule);
+            if is_new && rule != "+@all" && self.has_nopass && without.has_permissions_of(self) {
+                *self = without;
+            }
+        }
+    }
+
     /// Returns whether the user has `access` to `stream`.
     pub fn may_access(&self, access: Access, stream: &[u8]) -> bool {
         self.patterns.iter().any(|it| it.grants(access) && it.matches(stream))

@@ -306,8 +306,12 @@ impl AuthSettings {
             return Err("the password of the default user is set by auth.password".to_owned());
         }
         let new = || if name == "default" { self.initial_default_user() } else { User::default() };
-        let mut user = stored.get(name).cloned().unwrap_or_else(new);
+        let before = stored.get(name).cloned().unwrap_or_else(new);
+        let mut user = before.clone();
         user.apply_request(rules)?;
+        if name == "default" && !has("nopass") {
+            user.drop_idle_grants(&before);
+        }
         if has_setting && has("reset") && user.is_on {
             return Err("reset cannot remove the password".to_owned());
         }

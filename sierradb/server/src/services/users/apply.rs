@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use sierradb_io::mutant;
 
-use super::Users;
 use super::document::UserTable;
 use super::sharing::UserSync;
 use super::sources::AclChange;
+use super::{Users, login_record};
 use crate::base::clients::{Client, ClientSelector, Clients};
 use crate::base::config::DEFAULT_USER;
 use crate::base::limits::USERS_TICK;
@@ -46,7 +46,11 @@ pub(crate) fn apply_change(
     let (service, effects) = (Arc::clone(service), ChangeEffects::new(service, by));
     async move {
         let sharing = service.user_sync(&effects);
+        let opens = service.users.check_opening(&change)?;
         let removed = sharing.apply_change(change).await?;
+        if opens {
+            login_record::reopen(sharing.users, sharing.store).await;
+        }
         if sharing.is_enabled() {
             service.coordinator.broadcast(GROUPS_SERVICE, &REFRESH_USERS, USERS_TICK).await;
         }

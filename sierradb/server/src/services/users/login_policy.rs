@@ -198,6 +198,7 @@ pub(crate) async fn publish_policy_loop(io: &Io, config: &Config, users: &Arc<Us
         let stricter = node.peer_auth().into_iter().find(|(_, access)| is_stricter(access));
         let stricter =
             stricter.filter(|_| users.anonymous_user().is_some_and(|it| !it.is_implicit()));
+        let stricter = stricter.filter(|_| !users.is_local_only());
         if let Some((peer, _)) = stricter.as_ref().filter(|_| !was_exposed) {
             tracing::warn!(
                 target: "sierradb_server::member::access",

@@ -11,13 +11,13 @@ use sierradb_io::Io;
 
 use super::document::FILE_HEADER;
 use super::file;
-use super::login_record::is_login_required;
+use super::login_record::{Need, has_nopass_default};
 use super::notes::newest_lines;
 use super::sources::FILE_NAME;
 use super::stamp::VersionStamp;
 use crate::base::config::DEFAULT_USER;
 use crate::base::users_error::UsersError;
-use crate::data::marker_files::{USERS_CLOSED, USERS_NEW, USERS_RECOVERED};
+use crate::data::marker_files::{USERS_CLOSED, USERS_NEW, USERS_OVERRIDDEN, USERS_RECOVERED};
 
 /// Whom a restored server serves until `auth.password` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,7 @@ pub(crate) enum RestoredAccess {
 impl RestoredAccess {
     pub(crate) fn of(notes: &AccessNotes) -> Self {
         match newest_lines(&notes.users).is_some_and(|it| it.contains_key(DEFAULT_USER)) {
+            true if may_override_line(notes) => Self::LocalOnly,
             true => Self::AsStored,
             false if may_need_login(notes) => Self::LocalOnly,
             false => Self::Open,
@@ -42,9 +43,18 @@ impl RestoredAccess {
 
 /// Returns whether the backup records that a login is needed, or corruption may hide that record.
 fn may_need_login(notes: &AccessNotes) -> bool {
-    let is_lost =
-        notes.users.iter().chain(&notes.features).any(|it| it.event_name == LOST_EVENT_NAME);
-    is_login_required(&notes.features) || notes.is_incomplete || is_lost
+    Need::of(&notes.features) > Need::Optional || is_damaged(notes)
+}
+
+/// Returns whether the stored `default` has `nopass`, although a login may have been required since.
+fn may_override_line(notes: &AccessNotes) -> bool {
+    newest_lines(&notes.users).is_some_and(|it| has_nopass_default(&it))
+        && (Need::of(&notes.features) == Need::Overriding || is_damaged(notes))
+}
+
+fn is_damaged(notes: &AccessNotes) -> bool {
+    let mut all = notes.users.iter().chain(&notes.features);
+    notes.is_incomplete || all.any(|it| it.event_name == LOST_EVENT_NAME)
 }
 
 /// Returns the files that a restored directory needs for the access rules at the end of its backup.
@@ -56,6 +66,8 @@ pub(crate) fn restored_files(notes: &AccessNotes) -> Vec<AccessFile> {
     });
     vec![
         USERS_CLOSED.as_file(may_need_login(notes)),
+        USERS_OVERRIDDEN
+            .as_file(Need::of(&notes.features) == Need::Overriding || may_override_line(notes)),
         USERS_NEW.as_file(users.is_some()),
         AccessFile { name: FILE_NAME, text: users },
     ]

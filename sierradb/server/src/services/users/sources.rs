@@ -4,7 +4,8 @@
 //!
 //! If no line defines `default`, that user has all permissions and needs no password. So a server that has restricted
 //! `default` refuses a file that has lost that user's line, unless `auth.password` is set. Likewise, a server that has had
-//! `auth.password` or client certificates does not start without them, unless a line defines `default`.
+//! `auth.password` or client certificates does not start without them, unless a line defines `default`. A line with
+//! `nopass` counts only if these settings have not overridden one.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -129,11 +130,17 @@ impl UserSources {
             tracing::warn!(target: "sierradb", "neither {path} nor auth.users defines the default user any more: it logs in with auth.password and has all permissions");
         }
         if !self.has_login_setting()
-            && self.explicit_default_user(&stored).is_none()
+            && !self.requires_login(&stored)
             && marker_files::USERS_LOGIN.exists(&self.io, &self.dir).await.unwrap_or(false)
             && !mutant!(self.io, lost_users_start_open)
         {
-            return Err(UsersError::LoginForgotten { path: self.path.clone() });
+            if self.explicit_default_user(&stored).is_none() {
+                return Err(UsersError::LoginForgotten { path: self.path.clone() });
+            }
+            if marker_files::USERS_OVERRIDDEN.exists(&self.io, &self.dir).await? {
+                let marker = marker_files::USERS_LOGIN.path(&self.dir);
+                return Err(UsersError::NopassOverridden { marker });
+            }
         }
         Ok((stored, text.is_some()))
     }
@@ -162,7 +169,11 @@ impl UserSources {
         let (io, dir) = (&self.io, &self.dir);
         let updated = async {
             marker_files::USERS_REQUIRED.set(io, dir, self.is_restricted(stored)).await?;
-            if self.has_login_setting() || self.explicit_default_user(stored).is_some() {
+            let line = self.explicit_default_user(stored);
+            if self.has_login_setting() && line.is_some_and(|it| it.is_passwordless()) {
+                marker_files::USERS_OVERRIDDEN.set(io, dir, true).await?;
+            }
+            if self.has_login_setting() || line.is_some() {
                 marker_files::USERS_LOGIN.set(io, dir, self.has_login_setting()).await?;
                 marker_files::USERS_CLOSED.set(io, dir, false).await?;
             }
@@ -253,7 +264,7 @@ impl UserSources {
         match edit {
             FileEdit::Set { name, rules } => {
                 let user = self.set_user(&stored, &name, &rules)?;
-                // A line for the unchanged built-in user would open it to other machines, which takes `nopass`.
+                // A line for the unchanged built-in user would open a database that needs a login, which takes `nopass`.
                 let is_builtin = user.name == DEFAULT_USER
                     && stored.get(DEFAULT_USER).is_none()
                     && user.is_passwordless()
@@ -354,12 +365,16 @@ impl UserSources {
             let cause = "the password of the default user is set by auth.password; change it there";
             return Err(UsersError::refused(cause));
         }
-        let mut user = match stored.get(&new.name) {
+        let before = match stored.get(&new.name) {
             Some(user) => User::clone(user),
             None if is_default => self.builtin_default_user(),
             None => new,
         };
+        let mut user = before.clone();
         user.apply_setuser(&self.io, rules).map_err(UsersError::refused)?;
+        if is_default && !has(b"nopass") {
+            user.drop_idle_grants(&before);
+        }
         if has_fixed_password && has(b"reset") && user.is_enabled() {
             return Err(UsersError::refused(
                 "reset cannot remove the password of the default user, which is auth.password: use resetkeys and nocommands instead",

@@ -107,6 +107,7 @@ pub(crate) struct User {
     is_unlimited: bool,
     /// Whether this is the built-in `default` user, which no line defines.
     is_implicit: bool,
+    overrides_nopass: bool,
 }
 
 impl User {
@@ -122,6 +123,7 @@ impl User {
             commands: BTreeSet::new(),
             is_unlimited: false,
             is_implicit: false,
+            overrides_nopass: false,
         })
     }
 
@@ -277,7 +279,8 @@ impl User {
     /// Returns a copy of the user whose only password is `text`, from `auth.password`.
     pub(super) fn with_password(&self, text: &str) -> Self {
         let passwords = vec![Password::from_setting(text)];
-        Self { passwords, takes_any_password: false, ..self.clone() }
+        let overrides_nopass = self.is_passwordless();
+        Self { passwords, takes_any_password: false, overrides_nopass, ..self.clone() }
     }
 
     pub(super) fn into_implicit(self) -> Self {
@@ -288,17 +291,30 @@ impl User {
         self.is_implicit
     }
 
-    /// Whether a line gives the command `entry` to clients without a password on purpose: it gives them everything, or
-    /// has a rule other than `+@all` for it. A rule that only restricts the built-in user leaves its `nopass` and `+@all`
-    /// in the line, and must not open the remaining commands.
+    /// Whether this user has `auth.password` in place of the `nopass` of its line.
+    pub(super) fn overrides_nopass(&self) -> bool {
+        self.overrides_nopass
+    }
+
+    /// Whether a line gives the command `entry` to clients without a password on purpose: by `+@admin`, or by its name.
+    /// Every change of the built-in user leaves its `nopass` and `+@all` in the line, so these show no purpose.
     pub(super) fn is_opened_for(&self, entry: Entry) -> bool {
-        let is_named = || {
-            let mut named = BTreeSet::new();
-            let mut rules = self.command_rules.iter().filter(|rule| *rule != "+@all");
-            rules.try_for_each(|rule| apply_command_rule(&mut named, rule)).is_ok()
-                && named.contains(&command_key(entry))
-        };
-        self.is_passwordless() && !self.is_implicit && (self.is_unlimited || is_named())
+        let rules =
+            self.command_rules.iter().filter(|it| *it == "+@admin" || !it.starts_with("+@"));
+        self.is_passwordless() && allowed_by(rules).contains(&command_key(entry))
+    }
+
+    /// Drops the grants since `before` that the other rules already give, such as a `+eerase` that undoes `-eerase`.
+    /// [`Self::is_opened_for`] would take them for a purpose.
+    pub(super) fn drop_idle_grants(&mut self, before: &Self) {
+        for rule in self.command_rules.clone() {
+            let is_new =
+                rule.starts_with('+') && rule != "+@all" && !before.command_rules.contains(&rule);
+            let others = self.command_rules.iter().filter(|it| **it != rule);
+            if is_new && self.takes_any_password && allowed_by(others) == self.commands {
+                self.command_rules.retain(|it| *it != rule);
+            }
+        }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -411,11 +427,8 @@ impl User {
         // No command of 0.7.0 follows the same rules as these, so each is mentioned only if a rule that names it, which
         // 0.7.0 refuses, has changed the outcome.
         for (name, key) in NEW_SUBCOMMANDS {
-            let mut without = BTreeSet::new();
-            let mut others = self.command_rules.iter().filter(|rule| rule.get(1..) != Some(name));
-            if others.try_for_each(|rule| apply_command_rule(&mut without, rule)).is_ok()
-                && without.contains(&key) != self.commands.contains(&key)
-            {
+            let others = self.command_rules.iter().filter(|rule| rule.get(1..) != Some(name));
+            if allowed_by(others).contains(&key) != self.commands.contains(&key) {
                 words.push(format!("{name}-differs"));
             }
         }
@@ -471,6 +484,15 @@ impl StreamRule {
 pub(crate) fn find_category(name: &str) -> Option<impl Iterator<Item = Entry>> {
     let exists = ALL_CATEGORIES.contains(&name) || EMPTY_CATEGORIES.contains(&name);
     exists.then(|| Entry::all().filter(move |entry| entry.categories().any(|it| it == name)))
+}
+
+/// Returns the commands that `rules` allow, or none if a rule is invalid.
+fn allowed_by<'a>(
+    mut rules: impl Iterator<Item = &'a String>,
+) -> BTreeSet<(&'static str, &'static str)> {
+    let mut commands = BTreeSet::new();
+    let applied = rules.try_for_each(|rule| apply_command_rule(&mut commands, rule));
+    applied.map(|()| commands).unwrap_or_default()
 }
 
 /// Applies `+name` or `-name`, in lower case, to a set of commands.

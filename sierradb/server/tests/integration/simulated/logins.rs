@@ -108,6 +108,28 @@ fn only_a_rule_that_is_meant_to_opens_administration_to_other_machines() {
 }
 
 #[test]
+fn undoing_a_restriction_or_opening_one_command_opens_no_other_administration() {
+    Machines::run(&[1, 2], async |machines| {
+        // Release 0.8.0 stores this line for `ACL SETUSER default on`.
+        machines.disk(0).make_dir("/db");
+        machines.disk(0).put_file("/db/users.acl", b"user default on nopass ~* +@all");
+        machines.run_single("").await;
+        let mut client = machines.connect(1, 0).await;
+        assert_no_admin(&mut client).await;
+        for requests in [["-eerase", "+eerase"], ["on", "-@admin +@admin"], ["on", "nopass +@slow"]]
+        {
+            for rules in requests {
+                machines.local_ok(0, &format!("ACL SETUSER default {rules}")).await;
+            }
+            assert_no_admin(&mut client).await;
+        }
+        machines.local_ok(0, "ACL SETUSER default nopass +ebackup").await;
+        client.succeed("EBACKUP MOMENT").await;
+        assert_refused(&mut client, "EERASE STREAM orders", NEEDS_LOGIN).await;
+    });
+}
+
+#[test]
 fn a_node_without_a_password_joins_from_another_machine_by_the_secret() {
     Machines::run(&[1, 2, 3, 4], async |machines| {
         (0..3).for_each(|server| machines.start_member(server, ""));
@@ -165,6 +187,8 @@ fn a_server_that_has_had_a_password_starts_only_with_one_or_with_a_line_for_defa
         client.succeed("RESET").await;
         assert_refused(&mut client, "PING", LOCAL_ONLY).await;
         machines.local_ok(0, "ESCAN orders - +").await;
+        let mut local = machines.connect(0, 0).await;
+        assert!(error_text(&local.call("ACL SETUSER default -eerase").await).contains("or nopass"));
 
         for settings in [PASSWORD, "auth.users = 'user default on nopass ~* +@all'", ""] {
             machines.run_single(settings).await;
@@ -193,5 +217,58 @@ fn a_member_without_the_password_of_the_others_serves_no_other_machine() {
         machines.start_member(0, "");
         machines.settle().await;
         machines.assert_failed(0, "this database needs a login");
+    });
+}
+
+#[test]
+fn a_line_from_before_the_password_does_not_open_a_server_that_has_lost_it() {
+    for rules in ["nopass +@admin", "-eerase -etrim"] {
+        Machines::run(&[1, 2], async |machines| {
+            machines.run_single("").await;
+            machines.local_ok(0, "EAPPEND orders Placed").await;
+            machines.local_ok(0, &format!("ACL SETUSER default {rules}")).await;
+            // The second round shows that opening it does not outlast the next password.
+            for has_marker in [true, false] {
+                machines.run_single(PASSWORD).await;
+                machines.run_single("").await;
+                machines.assert_failed(0, "delete /db/users.login");
+
+                machines.disk(0).remove_file("/db/users.login");
+                if !has_marker {
+                    machines.disk(0).remove_file("/db/users.overridden");
+                }
+                machines.run_single("").await;
+                machines.local_ok(0, "ACL SETUSER default -eretain").await;
+                assert_refused(&mut machines.connect(1, 0).await, "ESVER orders", LOCAL_ONLY).await;
+
+                machines.local_ok(0, "ACL SETUSER default nopass").await;
+                machines.connect(1, 0).await.succeed("ESVER orders").await;
+                machines.run_single("").await;
+                machines.connect(1, 0).await.succeed("ESVER orders").await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_shared_line_from_before_the_password_of_one_member_opens_no_other() {
+    Machines::run(&[1, 2, 3], async |machines| {
+        (0..3).for_each(|server| machines.start_member(server, ""));
+        machines.settle().await;
+        machines.local_ok(0, "ACL SETUSER default nopass +@admin").await;
+        machines.start_member(0, PASSWORD);
+        machines.settle().await;
+        assert_refused(&mut machines.connect(0, 2).await, "ACL LIST", LOCAL_ONLY).await;
+
+        machines.kill(0);
+        machines.disk(0).remove_file("/db/users.login");
+        machines.start_member(0, "");
+        machines.settle().await;
+        assert_refused(&mut machines.connect(1, 0).await, "ACL LIST", LOCAL_ONLY).await;
+        machines.local_ok(1, "ACL SETUSER default nopass").await;
+        machines.settle().await;
+        for server in 0..3 {
+            machines.connect((server + 1) % 3, server).await.succeed("ACL LIST").await;
+        }
     });
 }

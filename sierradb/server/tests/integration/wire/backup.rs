@@ -291,6 +291,29 @@ fn a_restore_of_any_moment_has_the_newest_users_and_need_for_a_login() {
 }
 
 #[test]
+fn a_restore_is_not_opened_by_a_line_from_before_the_login() {
+    for setting in ["SIERRA_AUTH_PASSWORD=pw", "SIERRA_AUTH_USERS=user default on >pw ~* +@all"] {
+        let (dir, setting) = (&TestDir::new(), setting.split_once('=').unwrap());
+        let server = Process::start(dir, &ONE_SMALL_LOG);
+        let mut client = server.connect();
+        client.call("EAPPEND order-1 Placed");
+        client.ok("ACL SETUSER default -eerase");
+        done(dir, &format!("backup mirror --server {}", server.addr));
+        assert!(!done(dir, "restore mirror limited").contains("refuses clients"));
+        server.stop();
+
+        if setting.0 == "SIERRA_AUTH_USERS" {
+            std::fs::write(dir.join("data/users.acl"), "# moved to auth.users").unwrap();
+        }
+        let server = Process::start(dir, &[ONE_SMALL_LOG.as_slice(), &[setting]].concat());
+        done(dir, &format!("backup mirror --password pw --server {}", server.addr));
+        assert!(done(dir, "restore mirror restored/data").contains("refuses clients"));
+        let restored = Process::start(&dir.join("restored"), &ONE_SMALL_LOG);
+        assert!(restored.log().contains("refuses clients on other machines"));
+    }
+}
+
+#[test]
 fn a_restore_that_has_lost_the_record_of_the_login_serves_only_its_machine() {
     let dir = &TestDir::new();
     let settings = [ONE_SMALL_LOG.as_slice(), &[("SIERRA_AUTH_PASSWORD", "pw")]].concat();

@@ -163,3 +163,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_advised_rule_opens_every_command_of_administration() {
+    sierradb_io::sim::run(0, |host| async move {
+        let (io, mut user) = (host.boot(), User::new(b"default").unwrap());
+        for rule in ["on", "nopass", "~*", "+@all", "+@admin"] {
+            user.apply_rule(&io, rule.as_bytes()).unwrap();
+        }
+        let is_admin =
+            |it: &Entry| it.spec.flags.contains(&sierradb_protocol::command::Flag::Admin);
+        let closed = Entry::all().filter(is_admin).filter(|it| !user.is_opened_for(*it));
+        assert_eq!(closed.map(|it| it.name()).collect::<Vec<_>>(), [""; 0]);
+    });
+}
