@@ -2,7 +2,8 @@
 //!
 //! While a disk is not mounted, the path of a database or a backup on it looks unused. So the user's state folder has one
 //! record for each path, which names its mount point. A known path is refused under another mount point, unless what it
-//! holds was put there on purpose. A directory that was deleted keeps its mount point, and can be created again.
+//! holds was put there on purpose. A directory that was deleted keeps its mount point, and can be created again. A new
+//! path is refused beneath a recorded mount point on which nothing is mounted.
 //!
 //! The records are advisory: a process without a state folder runs unchecked.
 #![expect(
@@ -78,12 +79,13 @@ impl KnownPath {
         };
         let mut files: Vec<_> = [&given, &path].into_iter().filter_map(|it| file(it)).collect();
         files.dedup();
-        let inode = path.metadata().ok().map(|it| (it.dev(), it.ino()));
+        let inode = inode(&path);
         let now = Record { content, path, mount_point: mount_point(&existing).to_owned(), inode };
         Self { now, existing, files }
     }
 
-    /// Fails if the path is known under another mount point, and now holds nothing or only an outdated copy.
+    /// Fails if the path is known under another mount point, and now holds nothing or only an outdated copy, or if it is
+    /// new and belongs to a missing disk.
     pub(super) fn check(&self) -> Result<(), String> {
         let Record { content, path, mount_point, inode } = &self.now;
         for (known, written) in self.files.iter().filter_map(|it| read_record(it)) {
@@ -108,24 +110,56 @@ impl KnownPath {
                  Mount the right disk. If you mean to use this one, pass --accept-new-disk once"
             ));
         }
-        Ok(())
+        match self.missing_disk().filter(|_| content.marker(path).is_none()) {
+            None => Ok(()),
+            Some(disk) => Err(format!(
+                "{} would be on the disk that was mounted at {}, but nothing is mounted there. \
+                 Mount the right disk. If you mean to do without it, pass --accept-new-disk once",
+                path.display(),
+                disk.display()
+            )),
+        }
     }
 
-    /// Returns whether the path ends at or below an empty directory on which nothing is mounted, as that of a missing disk does.
+    /// Returns a mount point above the path that another record names, and on which nothing is mounted any more.
+    fn missing_disk(&self) -> Option<PathBuf> {
+        let Record { path, mount_point, .. } = &self.now;
+        let records: Vec<_> = all_records().filter_map(|it| read_record(&it)).collect();
+        let missing = records.iter().find(|(known, written)| {
+            let disk = &known.mount_point;
+            let is_given_up = |(other, later): &(Record, std::fs::Metadata)| {
+                other.mount_point == *mount_point
+                    && other.path.starts_with(disk)
+                    && later.modified().ok() >= written.modified().ok()
+            };
+            path.starts_with(disk)
+                && !mount_point.starts_with(disk)
+                && (known.inode.is_none() || known.inode != inode(&known.path))
+                && !records.iter().any(is_given_up)
+        });
+        missing.map(|(known, _)| known.mount_point.clone())
+    }
+
+    /// Returns whether the path ends at or below an empty directory on which nothing is mounted, as that of a missing disk
+    /// does. Empty files, such as `.keep`, do not count.
     pub(super) fn is_bare(&self) -> bool {
+        let is_placeholder = |entry: std::io::Result<std::fs::DirEntry>| {
+            entry.and_then(|it| it.metadata()).is_ok_and(|it| it.is_file() && it.len() == 0)
+        };
         self.existing != self.now.mount_point
-            && self.existing.read_dir().is_ok_and(|mut entries| entries.next().is_none())
+            && self.existing.read_dir().is_ok_and(|mut entries| entries.all(is_placeholder))
     }
 
     pub(super) fn exists(&self) -> bool {
         self.now.inode.is_some()
     }
 
-    /// Returns whether the state folder has any record of this kind of content.
+    /// Returns whether the state folder has a record of this kind of content that can vouch for the path. A directory that
+    /// exists needs any, and a new one needs a record from beneath the directory in which it would be created.
     pub(super) fn has_history(&self) -> bool {
-        all_records()
-            .filter_map(|it| read_record(&it))
-            .any(|(it, _)| it.content == self.now.content)
+        all_records().filter_map(|it| read_record(&it)).any(|(it, _)| {
+            it.content == self.now.content && (self.exists() || it.path.starts_with(&self.existing))
+        })
     }
 
     /// Records the path. Call this before anything is stored there, so that a crash cannot leave it unrecorded.
@@ -160,6 +194,10 @@ impl KnownPath {
             self.files.iter().for_each(|file| drop(std::fs::remove_file(file))); // it may be absent
         }
     }
+}
+
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    path.metadata().ok().map(|it| (it.dev(), it.ino()))
 }
 
 fn records_dir() -> Option<PathBuf> {

@@ -120,3 +120,24 @@ fn a_backup_does_not_begin_again_on_the_mount_point_of_a_missing_disk() {
     machine.run(&backup("mnt/backup --accept-new-disk")).exits(0);
     machine.run(&backup("mnt/backup")).exits(0);
 }
+
+#[test]
+fn a_new_path_is_refused_on_the_mount_point_of_a_missing_disk() {
+    let Some(machine) = Machine::with_mounted_disk() else { return };
+    let server = machine.serve("--dir data").ready();
+    server.resp3().store("EAPPEND order-1 Placed");
+    let backup = |words: &str| format!("backup {words} --server {}", server.addr);
+    machine.run(&backup("mnt/january")).exits(0);
+
+    assert!(machine.shell("umount mnt && touch mnt/.keep && mkdir other"));
+    let mut without_records = machine.command(&backup("mnt/february"));
+    Outcome::of(without_records.env_remove("HOME")).exits(3).reports(REFUSAL);
+    // No record is about this directory, so the server decides.
+    machine.run(&backup("other/february")).exits(3).reports(REFUSAL);
+    assert!(machine.shell("mkdir mnt/logs"));
+    machine.run(&backup("mnt/february")).exits(3).reports(REFUSAL);
+    machine.serve("--dir mnt/data").fails_with(REFUSAL);
+
+    machine.run(&backup("mnt/february --accept-new-disk")).exits(0);
+    machine.run(&backup("mnt/march")).exits(0);
+}

@@ -10,8 +10,8 @@ use crate::cli::known_paths::KnownPath;
 
 /// Fails if the target seems to be on a disk that is not mounted.
 ///
-/// The state folder decides. A process without records of backups, such as one in a new container, asks the server instead
-/// whether there has been a backup, but only if the target looks like a bare mount point.
+/// The state folder decides. A process without records for the target, such as one in a new container, asks the server
+/// instead whether there has been a backup, but only if the target looks like a bare mount point.
 pub(super) async fn check(
     io: &Io,
     args: &BackupArgs,
