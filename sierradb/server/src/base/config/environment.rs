@@ -11,18 +11,26 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::base::config::guards::{intended_guard, names_data_dir};
+use crate::base::config::guards::{intended_guard, names_config_file, names_data_dir};
 use crate::base::config::{ConfigError, ConfigFile, FileFormat, MachineInfo, Sources, memory};
 use crate::base::logging::TimestampMode;
 
 /// Collects the environment, configuration file and flags of this process.
 ///
 /// # Errors
-/// Returns [`ConfigError`] if the configuration file cannot be read, or a `SIERRA_` variable is not UTF-8.
+/// Returns [`ConfigError`] if the configuration file cannot be read or only a variable names it, or if a `SIERRA_`
+/// variable is not UTF-8.
 pub fn collect_sources(
     file: Option<&str>,
     flags: Vec<(&'static str, &'static str, String)>,
 ) -> Result<Sources, ConfigError> {
+    let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    let mut set = set.map(|(name, _)| name.to_string_lossy().into_owned());
+    if let Some(name) = set.find(|it| file.is_none() && names_config_file(it)) {
+        return Err(ConfigError(format!(
+            "the environment variable {name} is not a setting, so it would have no effect; pass the configuration file with --config, or unset it"
+        )));
+    }
     let mut environment = prefixed_variables("SIERRA_")?;
     // Loading refuses these by their names, so their values are not needed.
     let names = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());

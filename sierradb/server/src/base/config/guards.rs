@@ -38,7 +38,33 @@ pub(super) fn intended_guard(name: &str) -> Option<&'static str> {
         KEYS.iter().map(|key| key.name).filter(|key| is_guard(key)).find(is_leaf)
     };
     let misspelt = closest.filter(|(edits, _)| *edits <= 2 && !rest.ends_with("user"));
-    misspelt.map(|it| it.1).or_else(lacks_section).or_else(by_word)
+    let by_topic = || by_topic(&words).filter(|_| !rest.ends_with("user"));
+    misspelt.map(|it| it.1).or_else(lacks_section).or_else(by_word).or_else(by_topic)
+}
+
+/// Recognises the names that other products have for these settings, as in `SIERRADB_AUTH_TOKEN` and `SIERRA_ACL_FILE`.
+fn by_topic(words: &[&str]) -> Option<&'static str> {
+    let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
+    Some(match words {
+        ["auth" | "authentication" | "token", ..] => "auth.password",
+        ["acl"] => "auth.users",
+        ["acl" | "aclfile", ..] => "auth.users_file",
+        ["tls" | "ssl", ..] if has(&["ca", "cacert"]) => "tls.client_ca_file",
+        ["tls" | "ssl", ..] if has(&["key"]) => "tls.key_file",
+        ["tls" | "ssl" | "cert" | "certificate", ..] => "tls.certificate_file",
+        ["cluster", "name"] => "cluster.name",
+        _ => return None,
+    })
+}
+
+/// Returns whether the variable `name` looks like one for the configuration file. A script may pass its value to
+/// `--config`, so it is a mistake only without that flag.
+pub(super) fn names_config_file(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let rest = words_after_prefix(&name).unwrap_or_default().concat();
+    let kinds = ["configuration", "config", "conf", "cfg", "settings"];
+    let place = kinds.iter().find_map(|it| rest.strip_prefix(it));
+    place.is_some_and(|it| ["", "file", "path", "dir", "toml"].contains(&it))
 }
 
 fn is_guard(key: &str) -> bool {

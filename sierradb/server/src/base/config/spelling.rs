@@ -24,7 +24,7 @@ pub(super) fn variable_value<'a>(key: &Key, text: &'a str) -> Result<&'a str, St
     if matches!(key.kind, ValueKind::Text | ValueKind::Secret) && !is_structured(key.name) {
         return require_plain(text).map(|()| text);
     }
-    let value = text.split(" #").next().unwrap_or(text).trim();
+    let value = before_comment(text).trim();
     Ok(unquote(value).unwrap_or(value))
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn require_plain(text: &str) -> Result<(), String> {
         "begins or ends with whitespace; remove it"
     } else if unquote(line).is_some() {
         "is in quotes, which only a shell removes; remove them"
-    } else if line.contains(" # ") {
+    } else if before_comment(line) != line {
         "has a comment, which only a shell removes; put it on a line of its own"
     } else {
         return Ok(());
@@ -47,6 +47,11 @@ pub(crate) fn require_plain(text: &str) -> Result<(), String> {
     Err(format!(
         "the value {problem}. If you mean exactly this value, set it in the configuration file"
     ))
+}
+
+/// As in a shell, a comment begins with a `#` after a space or a tab.
+fn before_comment(text: &str) -> &str {
+    [" #", "\t#"].into_iter().fold(text, |text, start| text.split(start).next().unwrap_or(text))
 }
 
 fn unquote(text: &str) -> Option<&str> {

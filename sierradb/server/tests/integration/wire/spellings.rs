@@ -17,6 +17,8 @@ fn a_file_of_variables_may_have_quotes_comments_and_carriage_returns() {
     for (name, value, cause) in [
         ("SIERRA_AUTH_PASSWORD", "\"hush\"", "is in quotes"),
         ("SIERRA_AUTH_PASSWORD", "hush\r", "carriage return"),
+        ("SIERRA_AUTH_PASSWORD", "hush #prod", "has a comment"),
+        ("SIERRA_DIR", "data\t# ssd", "has a comment"),
         ("SIERRA_AUTH_PASSWORD", "hush # production", "has a comment"),
         ("SIERRA_DIR", "/srv/hush ", "whitespace"),
     ] {

@@ -404,12 +404,25 @@ fn a_variable_that_was_meant_to_protect_the_server_is_never_ignored() {
         ("SIERRA_CLUSTR_SECRET", "CLUSTER_SECRET"),
         ("SIERRADB_AUTH_USERS", "AUTH_USERS"),
         ("SIERRA_TSL_CLIENT_CA_FILE", "TLS_CLIENT_CA_FILE"),
+        ("SIERRA_ACL_FILE", "AUTH_USERS_FILE"),
+        ("SIERRADB_AUTH", "AUTH_PASSWORD"),
+        ("SIERRADB_AUTH_TOKEN", "AUTH_PASSWORD"),
+        ("SIERRADB_TLS_CERT", "TLS_CERTIFICATE_FILE"),
+        ("SIERRADB_CLUSTER_NAME", "CLUSTER_NAME"),
     ] {
         let (_, log) = refused(dir, &SERVE, &[(name, "hush")]);
         assert!(log.contains(&format!("rename it to SIERRA_{meant},")), "{log}");
         assert!(log.contains(name) && !log.contains("hush"), "{log}");
     }
+    for name in ["SIERRA_CONFIG", "SIERRA_CONFIG_FILE", "SIERRADB_CONFIG"] {
+        let (_, log) = refused(dir, &SERVE, &[(name, "prod.toml")]);
+        assert!(log.contains(name) && log.contains("with --config"), "{log}");
+    }
     let harmless = [
+        "SIERRADB_PORT",
+        "SIERRADB_AUTH_PORT",
+        "SIERRADB_TLS_SERVICE_PORT_HTTPS",
+        "SIERRADB_CONFIG_SERVICE_HOST",
         "SIERRADB_URL",
         "SIERRADB_AUTHORITY",
         "SIERRADB_USER",
