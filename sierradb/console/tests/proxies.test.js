@@ -97,7 +97,8 @@ test("two consoles on the same port keep their logins through two tunnels", asyn
 test("a console without a public URL refuses browsers that come through a proxy", async (t) => {
   const server = await startServer(t);
   await server.send("EAPPEND s Private");
-  for (const directives of ["proxy_http_version 1.0;", "proxy_http_version 1.1; proxy_set_header X-Forwarded-For $remote_addr;"]) {
+  const headers = ["", 'proxy_set_header Connection "";', "proxy_set_header Connection keep-alive; proxy_set_header X-Forwarded-For $remote_addr;"];
+  for (const directives of ["proxy_http_version 1.0;", ...headers.map((it) => `proxy_http_version 1.1; ${it}`)]) {
     const { url } = await startBehindNginx(t, server, { host: "ops.test", directives, isPublic: false });
     for (const path of ["events", "clients", "stream.jsonl?stream=s"]) {
       assert.match(await (await open(t, browser, url + path)).innerText("body"), /^This console serves only its own machine/);

@@ -73,9 +73,16 @@ impl OriginGuard {
     }
 }
 
-/// By default nginx adds no header, but it speaks HTTP/1.0, which no browser does.
+/// By default nginx adds no header, but it speaks HTTP/1.0 or replaces `Connection`. Every browser sends HTTP/1.1 with
+/// `Connection: keep-alive`, and curl sends no such header.
 fn is_proxied(request: &Parts) -> bool {
-    request.version == Version::HTTP_10
+    let header = |name| request.headers.get(name).map(|value| value.as_bytes());
+    let is_replaced = match header("connection") {
+        Some(value) => !value.eq_ignore_ascii_case(b"keep-alive"),
+        None => header("user-agent").is_some_and(|it| it.starts_with(b"Mozilla/")),
+    };
+    is_replaced
+        || request.version == Version::HTTP_10
         || PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
 }
 

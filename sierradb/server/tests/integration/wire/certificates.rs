@@ -142,7 +142,9 @@ fn assert_console_agrees(dir: &Path, server: &Process, flags: &str, pinged: &Res
     let mut console = Process::spawn(crate::process::command(dir, &[]).args(line.split(' ')));
     let address = console.read_log_until("http://").replace('/', "");
     let (mut socket, mut page) = (std::net::TcpStream::connect(&address).unwrap(), String::new());
-    write!(socket, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+    // The second request only ends the connection. It is refused, because its header is that of a proxy.
+    let head = format!("GET / HTTP/1.1\r\nHost: {address}\r\n");
+    write!(socket, "{head}\r\n{head}Connection: close\r\n\r\n").unwrap();
     socket.read_to_string(&mut page).unwrap();
     // Check the body too: a slow page is sent with status 200 even if it later fails.
     let is_served = page.starts_with("HTTP/1.1 200 ") && !page.contains("cannot reach the server");
