@@ -397,7 +397,7 @@ fn print_restore_summary(
     if let Some(position) = restored.last_event {
         writeln!(
             out,
-            "On the old database, `sierradb dump --ordered --after {position}` exports all later events."
+            "On the old database, `sierradb dump --after {position}` exports all later events."
         )?;
     }
     match restored.closed_ms.map(format_time) {

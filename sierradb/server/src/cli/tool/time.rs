@@ -41,15 +41,15 @@ fn parse_time_in(text: &str, is_utc: fn(i64) -> bool) -> Result<u64, String> {
         return reject_seconds(text.parse().map_err(|_| FORMAT_HINT)?);
     }
     let (time, has_zone) = parse_iso(&text)?;
+    let millis = time.unix_timestamp_nanos().div_euclid(1_000_000);
+    let millis = u64::try_from(millis).map_err(|_| "times before 1970 are not supported")?;
     if !has_zone && !is_utc(time.unix_timestamp()) {
+        let full = format_time(millis).replace(".000Z", "Z").replace('Z', "");
         return Err(format!(
-            "{text} has no time zone, and local time is not UTC: add Z for UTC or an offset such as +02:00, or set TZ=UTC"
+            "{text} has no time zone, and local time is not UTC: write {full}Z for UTC or add an offset as in {full}+02:00, or set TZ=UTC"
         ));
     }
-    let millis = time.unix_timestamp_nanos().div_euclid(1_000_000);
-    u64::try_from(millis)
-        .map_err(|_| "times before 1970 are not supported".to_owned())
-        .and_then(check_range)
+    check_range(millis)
 }
 
 /// Returns whether local time is UTC at the Unix time `second`, and half a year later, when summer time differs.
@@ -195,6 +195,17 @@ mod tests {
 
     fn parse_time(text: &str) -> Result<u64, String> {
         parse_time_in(text, |_| true)
+    }
+
+    #[test]
+    fn the_advice_for_a_date_without_a_zone_is_a_valid_time() {
+        let error = parse_time_in("2026-01-01", |_| false).unwrap_err();
+        for advised in ["2026-01-01T00:00:00Z", "2026-01-01T00:00:00+02:00"] {
+            assert!(
+                error.contains(advised) && parse_time_in(advised, |_| false).is_ok(),
+                "{error}"
+            );
+        }
     }
 
     #[test]
