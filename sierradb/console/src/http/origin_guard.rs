@@ -74,12 +74,13 @@ impl OriginGuard {
 }
 
 /// By default nginx adds no header, but it speaks HTTP/1.0 or replaces `Connection`. Every browser sends HTTP/1.1 with
-/// `Connection: keep-alive`, and curl sends no such header.
+/// `Connection: keep-alive`, and curl sends no such header. Other clients, such as health checks, may send `close` themselves.
 fn is_proxied(request: &Parts) -> bool {
     let header = |name| request.headers.get(name).map(|value| value.as_bytes());
+    let is_agent = |name: &[u8]| header("user-agent").is_some_and(|it| it.starts_with(name));
     let is_replaced = match header("connection") {
-        Some(value) => !value.eq_ignore_ascii_case(b"keep-alive"),
-        None => header("user-agent").is_some_and(|it| it.starts_with(b"Mozilla/")),
+        Some(value) if value.eq_ignore_ascii_case(b"keep-alive") => false,
+        value => is_agent(b"Mozilla/") || is_agent(b"curl/") && value.is_some(),
     };
     is_replaced
         || request.version == Version::HTTP_10

@@ -311,6 +311,12 @@ impl AuthSettings {
         user.apply_request(rules)?;
         if name == "default" && !has("nopass") {
             user.drop_idle_grants(&before);
+        } else if name == "default"
+            && (has("+@all") || has("allcommands"))
+            && user.has_nopass
+            && user.command_rules == ["+@all"]
+        {
+            user.command_rules.push("+@admin".to_owned());
         }
         if has_setting && has("reset") && user.is_on {
             return Err("reset cannot remove the password".to_owned());

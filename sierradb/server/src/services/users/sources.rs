@@ -374,6 +374,8 @@ impl UserSources {
         user.apply_setuser(&self.io, rules).map_err(UsersError::refused)?;
         if is_default && !has(b"nopass") {
             user.drop_idle_grants(&before);
+        } else if is_default && (has(b"+@all") || has(b"allcommands")) {
+            user.open_administration();
         }
         if has_fixed_password && has(b"reset") && user.is_enabled() {
             return Err(UsersError::refused(

@@ -304,6 +304,13 @@ impl User {
         self.is_passwordless() && allowed_by(rules).contains(&command_key(entry))
     }
 
+    /// Records in the line that a request has given `nopass` and every command together, which is a purpose too.
+    pub(super) fn open_administration(&mut self) {
+        if self.takes_any_password && self.command_rules == ["+@all"] {
+            self.command_rules.push("+@admin".to_owned());
+        }
+    }
+
     /// Drops the grants since `before` that the other rules already give, such as a `+eerase` that undoes `-eerase`.
     /// [`Self::is_opened_for`] would take them for a purpose.
     pub(super) fn drop_idle_grants(&mut self, before: &Self) {

@@ -126,6 +126,8 @@ fn undoing_a_restriction_or_opening_one_command_opens_no_other_administration() 
         machines.local_ok(0, "ACL SETUSER default nopass +ebackup").await;
         client.succeed("EBACKUP MOMENT").await;
         assert_refused(&mut client, "EERASE STREAM orders", NEEDS_LOGIN).await;
+        machines.local_ok(0, "ACL SETUSER default on nopass ~* +@all").await;
+        client.succeed("ACL SETUSER app off").await;
     });
 }
 
