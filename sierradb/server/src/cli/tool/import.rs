@@ -311,7 +311,6 @@ impl Importer<'_> {
         batch: &mut Batch,
     ) -> Result<Vec<LineError>, ImportError> {
         self.bar.set_position(batch.position);
-        batch.warnings.iter().for_each(|warning| (self.tell)(warning));
         let mut faults = Vec::from_iter(batch.gap.take());
         faults.extend(preflight.check(peer, batch).await?);
         faults.extend(self.remover.check_permissions(&batch.appends, self.tell).await?);

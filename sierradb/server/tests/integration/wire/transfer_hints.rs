@@ -109,7 +109,8 @@ fn import_gives_specific_hints_for_foreign_export_formats() {
     }
     assert_eq!(server.resp3().call("ESVER s"), Value::Null);
     let doubled = lines([r#""payload":{"a":"1\\n2"}"#.to_owned()]);
-    import(&server, &doubled, &[]).exits(0).reports("backslashes are doubled");
+    import(&server, &doubled, &[]).exits(3).reports("backslashes are doubled");
+    import(&server, &doubled.replace(r"\\", r"\u005c"), &[]).exits(0);
 }
 
 #[test]

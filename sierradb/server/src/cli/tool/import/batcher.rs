@@ -11,7 +11,6 @@ use crate::base::knobs::IMPORT_BATCH_APPENDS;
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_MAX_BYTES, IMPORT_TRANSACTION_EVENTS};
 use crate::cli::tool::dump::Predecessor;
 use crate::cli::tool::import::decoder::InputDecoder;
-use crate::cli::tool::import::format_hints;
 use crate::cli::tool::import::integrity::Completeness;
 use crate::cli::tool::import::json_splitter::{JsonSplitter, LineError, RawObject};
 use crate::cli::tool::import::keys::KeyPolicy;
@@ -82,8 +81,6 @@ pub(in crate::cli::tool) struct Batch {
     pub(super) faults: Vec<LineError>,
     /// The first sign that a dump lacks lines.
     pub(super) gap: Option<LineError>,
-    /// Warnings to print before the batch is stored.
-    pub(in crate::cli::tool) warnings: Vec<String>,
     bytes: usize,
 }
 
@@ -99,7 +96,6 @@ pub(super) async fn read_batches(
         objects: 0,
         first_object: None,
         has_derived_ids: false,
-        has_warned: false,
         rules,
         open: None,
         batch: Batch::default(),
@@ -124,7 +120,6 @@ struct Batcher {
     objects: u64,
     first_object: Option<Vec<u8>>,
     has_derived_ids: bool,
-    has_warned: bool,
     /// The current transaction, which later lines may extend.
     open: Option<Append>,
     batch: Batch,
@@ -242,13 +237,6 @@ impl Batcher {
         self.choose_key(&mut line)?;
         if let Some(ids) = former_ids {
             (self.has_derived_ids, self.batch.first_derived) = (true, Some((line.clone(), ids)));
-        }
-        if !self.has_warned
-            && line.position.is_none()
-            && let Some(warning) = format_hints::escaping_warning(text)
-        {
-            self.has_warned = true;
-            self.batch.warnings.push(format!("warning: line {}: {warning}", line.number));
         }
         Ok(Some(line))
     }

@@ -195,19 +195,16 @@ pub(super) fn reject_bytea(fields: &Fields<'_>, payload: &[u8]) -> Result<(), St
     Ok(())
 }
 
-/// Returns a warning if the line is valid JSON, but a PostgreSQL export may have doubled its backslashes. A path of
-/// Windows looks the same, so this is no error.
-pub(super) fn escaping_warning(text: &[u8]) -> Option<String> {
-    if !text.contains(&b'\\') {
-        return None;
+/// Fails if the line is valid JSON, but a PostgreSQL export has probably doubled its backslashes.
+pub(super) fn reject_doubled_escapes(text: &[u8]) -> Result<(), String> {
+    let is_escape = |it: &[u8]| matches!(it, [b'\\', b'\\', b'n' | b'r' | b't' | b'u']);
+    if text.contains(&b'\\') && text.windows(3).any(is_escape) && has_only_doubled_backslashes(text)
+    {
+        return Err(format!(
+            r"all backslashes are doubled, as by COPY of PostgreSQL; export with {EXPORT_HINT}. If they are meant, as in paths of Windows, replace each \\ with \u005c"
+        ));
     }
-    let has_escape =
-        text.windows(3).any(|it| matches!(it, [b'\\', b'\\', b'n' | b'r' | b't' | b'u']));
-    (has_escape && has_only_doubled_backslashes(text)).then(|| {
-        format!(
-            "all backslashes are doubled. If the file comes from COPY of PostgreSQL, its texts are stored wrongly; export with {EXPORT_HINT}"
-        )
-    })
+    Ok(())
 }
 
 fn has_only_doubled_backslashes(text: &[u8]) -> bool {

@@ -144,6 +144,7 @@ impl EventLine {
         }
         if line.position.is_none() {
             format_hints::reject_bytea(&fields, &line.event.payload)?;
+            format_hints::reject_doubled_escapes(text.as_bytes())?;
         }
         Ok(line)
     }
