@@ -112,6 +112,10 @@ pub(super) async fn send_random(
             (0..PIPELINE).filter_map(|_| requests::near_pattern(rng, &user)).filter(may_send),
         );
     }
+    // After a denied `MULTI`, the connection refuses everything until the transaction ends.
+    if drawn.iter().any(|it| it.first().is_some_and(|name| name.eq_ignore_ascii_case(b"MULTI"))) {
+        drawn.push(split_args("DISCARD"));
+    }
     drawn.push(split_args(pick(rng, &["SLOWLOG GET", "ACL WHOAMI", "ROLE"])));
     request_and_check(admin, connection, &drawn).await.map(drop)
 }
