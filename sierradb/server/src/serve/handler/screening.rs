@@ -47,11 +47,18 @@ impl Suspects {
     /// Returns the suspicious arguments of `command`, or `None` if it has none.
     #[inline]
     pub(crate) fn of(command: &AnyCommand) -> Option<Box<Self>> {
-        if let AnyCommand::Base(Command::EAppend(it)) = command
-            && !looks_like_json(it.event.event_name.as_bytes())
-        {
-            return None;
+        match command {
+            AnyCommand::Base(Command::EAppend(it))
+                if !looks_like_json(it.event.event_name.as_bytes()) =>
+            {
+                None
+            }
+            AnyCommand::Base(Command::EScan(_)) | AnyCommand::EScanFields(_) => None,
+            _ => Self::collect(command),
         }
+    }
+
+    fn collect(command: &AnyCommand) -> Option<Box<Self>> {
         let mut suspects = Self::default();
         suspects.add_command(command);
         let is_clean = suspects.certain.is_none()

@@ -1,32 +1,18 @@
 //! Identifies an append without ids by its content, so that its repeat can be recognised.
 
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher, Hash, Hasher};
 
+use foldhash::quality::FixedState;
 use sierradb_protocol::Condition;
 use sierradb_protocol::command::{AnyCommand, AppendEvent, Command};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::lost_replies::Fingerprint;
 use crate::serve::handler::Target;
 
-/// Hashes each field with the hash of the earlier ones as its seed. For short fields, that is cheaper than streaming.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct FieldHasher(pub(super) u64);
-
-impl Hasher for FieldHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-/// Returns the fingerprint of an append and the number of its events that need an id, unless none does. `hasher` has
-/// hashed the sender.
+/// Returns the fingerprint of an append and the number of its events that need an id, unless none does. `host` is a
+/// hash of the sender's host.
 pub(super) fn of_append(
-    mut hasher: FieldHasher,
+    (host, user): (u64, &str),
     command: &mut AnyCommand,
     target: &mut Target,
 ) -> Option<(Fingerprint, usize)> {
@@ -35,6 +21,8 @@ pub(super) fn of_append(
     if missing_ids == 0 {
         return None;
     }
+    let mut hasher = FixedState::with_seed(host).build_hasher();
+    hasher.write(user.as_bytes());
     for_each_event(command, target, |event| {
         hasher.write(event.stream_id.as_bytes());
         hasher.write(event.event_name.as_bytes());

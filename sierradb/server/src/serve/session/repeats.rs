@@ -8,18 +8,19 @@
 //! written while the client was known to be connected.
 
 use std::collections::VecDeque;
-use std::hash::{Hash, Hasher};
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use foldhash::quality::FixedState;
 use sierradb::{EventRecord, ReadError, ReadRange, Subject};
 use sierradb_io::{Fut, Mono, site};
 use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
-use super::fingerprint::{self, FieldHasher};
+use super::fingerprint;
 use crate::base::clients::Client;
 use crate::base::ids::IdGenerator;
 use crate::base::lost_replies::{
@@ -65,7 +66,7 @@ pub(crate) struct RepeatTracker {
     shared: Arc<Shared>,
     client: Arc<Client>,
     /// The hash of the client's host.
-    host: FieldHasher,
+    host: u64,
     repeats_pipelines: bool,
     unanswered: VecDeque<UnansweredId>,
     /// The request under which this connection is registered in [`LostReplies`].
@@ -103,8 +104,8 @@ impl RepeatTracker {
         now: Mono,
     ) -> Self {
         // The run id keeps clients from constructing collisions.
-        let mut host = FieldHasher(0);
-        (&shared.run_id, client.addr.ip().to_canonical()).hash(&mut host);
+        let host =
+            FixedState::default().hash_one((&shared.run_id, client.addr.ip().to_canonical()));
         Self {
             shared: Arc::clone(shared),
             client: Arc::clone(client),
@@ -167,9 +168,8 @@ impl RepeatTracker {
         slot: u64,
         now: Mono,
     ) -> Admission {
-        let mut sender = self.host;
-        sender.write(user.as_bytes());
-        let Some((request, count)) = fingerprint::of_append(sender, command, target) else {
+        let Some((request, count)) = fingerprint::of_append((self.host, user), command, target)
+        else {
             return Admission::Start;
         };
         if self.registered.is_none() {
