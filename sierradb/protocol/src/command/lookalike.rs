@@ -174,7 +174,7 @@ fn is_value(word: &[u8]) -> bool {
         || ExpectedVersion::from_word(word).is_some()
         || [&b"LATEST"[..], b"MAP"].iter().any(|it| word.eq_ignore_ascii_case(it))
         || parse_uuid(word).is_some()
-        || word.iter().position(|it| *it == b'@').is_some_and(|at| word[at..].contains(&b'.'))
+        || word.iter().skip_while(|it| **it != b'@').any(|it| *it == b'.')
 }
 
 /// Returns whether one edit turns `word` into `option`. A plural such as `TIMESTAMPS` is no typo.

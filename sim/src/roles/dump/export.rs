@@ -19,6 +19,9 @@ use crate::oracle::order::position;
 use crate::oracle::provenance;
 use crate::oracle::removals::RemovalCounts;
 use crate::roles::ActorEnv;
+
+/// The versions that a dump's trim lines stand in for, by partition key and stream.
+type TrimmedVersions = BTreeMap<(Option<u128>, Vec<u8>), Vec<Range<u64>>>;
 use crate::violation::{CheckResult, Violation, require};
 
 /// A database with more pages is dumped only from a recent position, and its dumps may be slow.
@@ -121,12 +124,11 @@ impl Dump<'_> {
         self.check_complete(&log, &events, &trims)
     }
 
-    /// `trims` has the versions that the dump's trim lines stand in for, by partition key and stream.
     fn check_complete(
         &self,
         log: &DiskLog,
         events: &[SeenEvent],
-        trims: &BTreeMap<(Option<u128>, Vec<u8>), Vec<Range<u64>>>,
+        trims: &TrimmedVersions,
     ) -> CheckResult {
         let DumpFilter { prefix, after, .. } = &self.filter;
         let (ordered, trimmed) = (self.filter.is_ordered(), self.filter.has_trims());
