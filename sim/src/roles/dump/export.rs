@@ -19,10 +19,10 @@ use crate::oracle::order::position;
 use crate::oracle::provenance;
 use crate::oracle::removals::RemovalCounts;
 use crate::roles::ActorEnv;
+use crate::violation::{CheckResult, Violation, require};
 
 /// The versions that a dump's trim lines stand in for, by partition key and stream.
 type TrimmedVersions = BTreeMap<(Option<u128>, Vec<u8>), Vec<Range<u64>>>;
-use crate::violation::{CheckResult, Violation, require};
 
 /// A database with more pages is dumped only from a recent position, and its dumps may be slow.
 const MAX_PAGES: usize = 100;
