@@ -114,7 +114,13 @@ impl Dump<'_> {
         }
         let key =
             |it: &SeenEvent| (self.filter.is_ordered().then(|| position(&log, it)), it.position());
-        require(events.is_sorted_by(|a, b| key(a) < key(b)), "dump", "order", || {
+        // Each trim during an unordered dump can begin another round through the partitions, which continues each of them.
+        let has_rounds = !self.filter.is_ordered() && log.removals.counts() != self.removals;
+        let later_rounds = if has_rounds { trims.values().map(Vec::len).sum() } else { 0 };
+        let mut ends = BTreeMap::new();
+        let is_in_order = events.chunk_by(|a, b| key(a) < key(b)).count() <= 1 + later_rounds
+            && events.iter().all(|it| ends.insert(it.partition, it.sequence) < Some(it.sequence));
+        require(is_in_order, "dump", "order", || {
             format!("{:?}", Vec::from_iter(events.iter().map(SeenEvent::position)))
         })?;
         if let Some((Some(last), _)) = events.last().map(key) {
