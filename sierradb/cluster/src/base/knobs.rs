@@ -28,8 +28,8 @@ sierradb_io::knobs! {
     RING_SPARE_BYTES: u64 = 64 << 10, least 512;
 
     /// Maximum number of queued disk reads for lagging replicas. Further ones are dropped, and Raft requests them
-    /// again.
-    MAX_FETCHES: usize = 64, least 1;
+    /// again. It must leave room for every follower, or one that catches up can starve the others until it has finished.
+    MAX_FETCHES: usize = 64, least 8;
 
     /// Number of bytes of log entries that a leader reads from disk at a time for a replica that is far behind.
     FETCH_BYTES: u64 = 1 << 20, least 32 << 10;
