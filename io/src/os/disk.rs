@@ -2,16 +2,19 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown, lchown};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FlockOperation, flock, statvfs};
+use rustix::fs::{
+    AtFlags, FileType, FlockOperation, Gid, Mode, OFlags, Uid, chownat, flock, mkdirat, openat,
+    renameat, statat, statvfs, unlinkat,
+};
 use rustix::io::Errno;
 
 use super::errno::{disk_error, rejection_error};
 use super::file::{OpenedFile, OsFile};
-use super::locked_dirs::{LockedDirGuard, LockedDirs};
+use super::locked_dirs::{AnchoredPath, LockedDirGuard, LockedDirs};
 use super::permissions::copy_permissions;
 use super::poison::{FileId, PoisonSet};
 use super::task;
@@ -70,11 +73,11 @@ impl OsDisk {
         &self,
         op: DiskOp,
         path: &Path,
-        work: impl FnOnce() -> io::Result<()>,
+        work: impl FnOnce(&AnchoredPath<'_>) -> io::Result<()>,
     ) -> Result<(), DiskError> {
         assert_may_block(op, path);
         self.locked_dirs.check_in_place(op, path)?;
-        work().map_err(|cause| disk_error(op, path, None, &cause))
+        work(&self.locked_dirs.anchor(path)).map_err(|cause| disk_error(op, path, None, &cause))
     }
 }
 
@@ -88,11 +91,13 @@ impl Disk for OsDisk {
     fn open<'a>(&'a self, path: &'a Path, options: OpenOptions) -> DiskFut<'a, Arc<dyn File>> {
         Box::pin(async move {
             let opened = if options.mode == OpenMode::Existing && !options.write {
-                self.run_read_only(DiskOp::Open, path, move |path| open(path, options)).await?
+                let dirs = Arc::clone(&self.locked_dirs);
+                self.run_read_only(DiskOp::Open, path, move |path| open(&dirs, path, options))
+                    .await?
             } else {
                 assert_may_block(DiskOp::Open, path);
                 self.locked_dirs.check_in_place(DiskOp::Open, path)?;
-                open(path, options)?
+                open(&self.locked_dirs, path, options)?
             };
             if opened.is_new {
                 self.poison.remove(opened.file.id);
@@ -113,23 +118,31 @@ impl Disk for OsDisk {
 
     fn create_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
         Box::pin(async move {
-            self.modify(DiskOp::CreateDir, dir, || {
-                fs::DirBuilder::new().mode(DIR_MODE).create(dir)?;
-                inherit_dir_owner(dir, |owner, group| lchown(dir, owner, group))
+            self.modify(DiskOp::CreateDir, dir, |at| {
+                mkdirat(at.dir(), at.rest, Mode::from(DIR_MODE))?;
+                inherit_dir_owner(dir, |owner, group| {
+                    let (owner, group) = (owner.map(Uid::from_raw), group.map(Gid::from_raw));
+                    Ok(chownat(at.dir(), at.rest, owner, group, AtFlags::SYMLINK_NOFOLLOW)?)
+                })
             })
         })
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.modify(DiskOp::SyncDir, dir, || sync_dir(dir)) })
+        Box::pin(async move { self.modify(DiskOp::SyncDir, dir, sync_dir) })
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.modify(DiskOp::Rename, from, || fs::rename(from, to)) })
+        Box::pin(async move {
+            let to = self.locked_dirs.anchor(to);
+            self.modify(DiskOp::Rename, from, |from| {
+                Ok(renameat(from.dir(), from.rest, to.dir(), to.rest)?)
+            })
+        })
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.modify(DiskOp::Remove, path, || remove(path)) })
+        Box::pin(async move { self.modify(DiskOp::Remove, path, remove) })
     }
 
     fn space<'a>(&'a self, path: &'a Path) -> DiskFut<'a, Space> {
@@ -145,13 +158,14 @@ impl Disk for OsDisk {
     }
 
     fn copy_permissions<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFut<'a, ()> {
-        Box::pin(async move { self.modify(DiskOp::Write, to, || copy_permissions(from, to)) })
+        Box::pin(async move { self.modify(DiskOp::Write, to, |_| copy_permissions(from, to)) })
     }
 
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFut<'a, DirLock> {
         Box::pin(async move {
             assert_may_block(DiskOp::Lock, path);
-            let held = lock(path).map_err(|e| disk_error(DiskOp::Lock, path, None, &e))?;
+            let held = lock(&self.locked_dirs, path)
+                .map_err(|e| disk_error(DiskOp::Lock, path, None, &e))?;
             let writes = Arc::clone(&self.pools.writes);
             Ok(DirLock::new(Box::new(LockGuard { file: Some(held), writes, _hold: None })))
         })
@@ -196,9 +210,9 @@ struct OpenOutcome {
     is_new: bool,
 }
 
-fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
-    let (file, is_new) =
-        open_file(path, options).map_err(|cause| disk_error(DiskOp::Open, path, None, &cause))?;
+fn open(dirs: &LockedDirs, path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
+    let (file, is_new) = open_file(dirs, path, options)
+        .map_err(|cause| disk_error(DiskOp::Open, path, None, &cause))?;
     let metadata = file.metadata().map_err(|e| disk_error(DiskOp::Open, path, None, &e))?;
     if metadata.is_dir() {
         return Err(rejection_error(DiskOp::Open, path, DiskErrorKind::Other, Errno::ISDIR));
@@ -212,11 +226,11 @@ fn open(path: &Path, options: OpenOptions) -> Result<OpenOutcome, DiskError> {
 
 /// Opens or creates a file, and returns whether it was created. Plain `O_CREAT` is avoided, because it does not report
 /// whether the file already existed.
-fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> {
-    let existing = || fs::OpenOptions::new().read(true).write(options.write).open(path);
+fn open_file(dirs: &LockedDirs, path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> {
+    let at = &dirs.anchor(path);
+    let existing = || open_at(at, if options.write { OFlags::RDWR } else { OFlags::RDONLY });
     let new = || {
-        let mut options = fs::OpenOptions::new();
-        let file = options.read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
+        let file = open_at(at, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
         inherit_dir_owner(path, |owner, group| fchown(&file, owner, group))?;
         Ok(file)
     };
@@ -224,7 +238,7 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> 
         OpenMode::Existing => existing().map(|file| (file, false)),
         OpenMode::CreateNew => new().map(|file| (file, true)),
         OpenMode::OpenOrCreate => loop {
-            let found = fs::OpenOptions::new().read(true).write(true).open(path);
+            let found = open_at(at, OFlags::RDWR);
             if !has_error_kind(&found, io::ErrorKind::NotFound) {
                 return found.map(|file| (file, false));
             }
@@ -235,6 +249,11 @@ fn open_file(path: &Path, options: OpenOptions) -> io::Result<(fs::File, bool)> 
             // Another process created the file in the meantime, so retry opening it.
         },
     }
+}
+
+fn open_at(at: &AnchoredPath<'_>, flags: OFlags) -> io::Result<fs::File> {
+    let open = || openat(at.dir(), at.rest, flags | OFlags::CLOEXEC, Mode::from(FILE_MODE));
+    Ok(rustix::io::retry_on_intr(open)?.into())
 }
 
 /// When running as root, changes the owner of the new `path` to the owner of its directory. Otherwise a tool run by
@@ -281,16 +300,14 @@ fn list(dir: &Path) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    let opened = fs::File::open(dir)?;
-    if !opened.metadata()?.is_dir() {
-        return Err(Errno::NOTDIR.into());
-    }
-    opened.sync_all()
+fn sync_dir(at: &AnchoredPath<'_>) -> io::Result<()> {
+    open_at(at, OFlags::RDONLY | OFlags::DIRECTORY)?.sync_all()
 }
 
-fn remove(path: &Path) -> io::Result<()> {
-    if fs::symlink_metadata(path)?.is_dir() { fs::remove_dir(path) } else { fs::remove_file(path) }
+fn remove(at: &AnchoredPath<'_>) -> io::Result<()> {
+    let found = statat(at.dir(), at.rest, AtFlags::SYMLINK_NOFOLLOW)?;
+    let is_dir = FileType::from_raw_mode(found.st_mode).is_dir();
+    Ok(unlinkat(at.dir(), at.rest, if is_dir { AtFlags::REMOVEDIR } else { AtFlags::empty() })?)
 }
 
 fn space(path: &Path) -> Result<Space, DiskError> {
@@ -303,8 +320,8 @@ fn space(path: &Path) -> Result<Space, DiskError> {
 }
 
 /// Locks `path` with `flock`. The lock is released when the file is closed, even if the process crashes.
-fn lock(path: &Path) -> io::Result<fs::File> {
-    let file = match open_file(path, OpenOptions::OPEN_OR_CREATE) {
+fn lock(dirs: &LockedDirs, path: &Path) -> io::Result<fs::File> {
+    let file = match open_file(dirs, path, OpenOptions::OPEN_OR_CREATE) {
         Ok((file, _)) => file,
         // The file may belong to another user, so fall back to opening it read-only. On a local file system, that is
         // enough to lock it.

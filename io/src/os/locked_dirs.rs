@@ -1,13 +1,15 @@
 //! Directory locks. If a locked directory is moved or replaced, operations on paths below it fail, so that they cannot
-//! modify the wrong directory.
+//! modify the wrong directory. A replacement can also fall between that check and the operation, so modifications name
+//! their path relative to the open directory.
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{CWD, FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::errno::{disk_error, rejection_error};
@@ -22,6 +24,19 @@ pub(super) struct LockedDirs(Mutex<Vec<Arc<LockedDir>>>);
 struct LockedDir {
     path: PathBuf,
     id: FileId,
+    opened: File,
+}
+
+/// A path for the `*at` system calls. Below a locked directory, it refers to that directory wherever it is moved.
+pub(super) struct AnchoredPath<'a> {
+    anchor: Option<Arc<LockedDir>>,
+    pub(super) rest: &'a Path,
+}
+
+impl AnchoredPath<'_> {
+    pub(super) fn dir(&self) -> BorrowedFd<'_> {
+        self.anchor.as_ref().map_or(CWD, |anchor| anchor.opened.as_fd())
+    }
 }
 
 /// A guard that removes its directory from `LockedDirs` on drop.
@@ -46,7 +61,11 @@ impl LockedDirs {
         if let Err(errno @ Errno::WOULDBLOCK) = locked {
             return Err(failed(errno.into()));
         }
-        let held = Arc::new(LockedDir { path: path.to_owned(), id });
+        let held = Arc::new(LockedDir {
+            path: path.to_owned(),
+            id,
+            opened: opened.try_clone().map_err(failed)?,
+        });
         self.dirs().push(held.clone());
         Ok((opened, LockedDirGuard { all: self.clone(), held }))
     }
@@ -67,6 +86,19 @@ impl LockedDirs {
             Ok(())
         } else {
             Err(rejection_error(op, path, DiskErrorKind::Other, Errno::STALE))
+        }
+    }
+
+    /// Makes `path` relative to the innermost locked directory above it, if there is one.
+    pub(super) fn anchor<'a>(&self, path: &'a Path) -> AnchoredPath<'a> {
+        let all = self.dirs();
+        let above = all.iter().filter_map(|held| Some((held, path.strip_prefix(&held.path).ok()?)));
+        let innermost = above
+            .filter(|(_, rest)| !rest.is_empty())
+            .min_by_key(|(_, rest)| rest.as_os_str().len());
+        match innermost {
+            Some((held, rest)) => AnchoredPath { anchor: Some(Arc::clone(held)), rest },
+            None => AnchoredPath { anchor: None, rest: path },
         }
     }
 

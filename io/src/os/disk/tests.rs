@@ -165,7 +165,7 @@ fn a_lock_is_released_only_after_in_flight_writes_finish() {
 fn a_lock_is_released_although_a_child_process_shares_its_descriptor() {
     let dir = tempfile::tempdir().unwrap();
     let (path, disk) = (dir.path().join("LOCK"), OsDisk::new());
-    let file = lock(&path).unwrap();
+    let file = lock(&disk.locked_dirs, &path).unwrap();
     let _inherited = file.try_clone().unwrap();
     drop(LockGuard { file: Some(file), writes: Arc::clone(&disk.pools.writes), _hold: None });
     assert!(wait(disk.lock(&path)).is_ok());
@@ -216,6 +216,28 @@ fn path_operations_fail_after_a_locked_directory_is_moved_or_replaced() {
     assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
     drop(held);
     assert_eq!(uses(&disk), [Ok(()); 8]);
+}
+
+#[test]
+fn directory_that_replaces_a_locked_one_during_an_operation_is_not_modified() {
+    let parent = tempfile::tempdir().unwrap();
+    let (dir, moved) = (parent.path().join("data"), parent.path().join("moved"));
+    let disk = OsDisk::new();
+    wait(disk.create_dir(&dir)).unwrap();
+    let _held = wait(disk.hold_dir(&dir)).unwrap();
+    let file = dir.join("f");
+    fs::write(&file, "ours").unwrap();
+    let replace_and_remove = |at: &AnchoredPath<'_>| {
+        fs::rename(&dir, &moved)?;
+        fs::create_dir(&dir)?;
+        fs::write(&file, "theirs")?;
+        open_file(&disk.locked_dirs, &dir.join("new"), OpenOptions::CREATE_NEW)?;
+        remove(at)
+    };
+    wait(async { disk.modify(DiskOp::Remove, &file, replace_and_remove) }).unwrap();
+    let names = |dir| list(dir).unwrap().into_iter().map(|it| it.name).collect::<Vec<_>>();
+    assert_eq!(names(&dir), ["f"]);
+    assert_eq!(names(&moved), ["new"]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests a running server whose data directory is modified or replaced.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,20 +69,22 @@ fn is_left_alone(replace: impl FnOnce(&Path)) {
     let error = "was moved, removed or replaced while the server was running";
     until(|| format!("{:?}", client.call("EAPPEND s Made PAYLOAD new")).contains(error));
     server.stop();
-    assert_eq!(content(&dir), before, "a server that lost its directory changed the new one");
+    let after = content(&dir);
+    let changed: Vec<_> = before.symmetric_difference(&after).map(|(path, _)| path).collect();
+    assert!(changed.is_empty(), "a server that lost its directory changed {changed:?}");
 }
 
 /// Returns the path and content of every file under `dir`.
-fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut found = Vec::new();
+fn content(dir: &Path) -> BTreeSet<(PathBuf, Vec<u8>)> {
+    let mut found = BTreeSet::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found.extend(content(&path))
         } else {
-            found.push((path.clone(), fs::read(path).unwrap()))
+            found.insert((path.clone(), fs::read(path).unwrap()));
         }
     }
-    found.sort();
+
     found
 }
