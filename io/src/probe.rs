@@ -37,7 +37,7 @@ macro_rules! site {
 
 /// Evaluates to whether a deliberate bug is enabled, which requires the feature `mutants` and a probe that selects it.
 ///
-/// `if mutant!(io, skip_sync) { … }`
+/// `if mutant!(io, skip_dir_sync) { … }`
 #[cfg(feature = "mutants")]
 #[macro_export]
 macro_rules! mutant {

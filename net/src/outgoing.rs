@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 
 use bytes::{Buf, Bytes, BytesMut};
-use sierradb_io::MutantFlag;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::budget::{OutputBudget, OutputLease, ReplyQuota};
@@ -141,8 +140,7 @@ impl OutputBuffer {
 
     /// Creates a sender for the pushes of a new subscription.
     pub fn push_sender(&self) -> PushSender {
-        let (shared, leaves_no_waker) = (Arc::clone(&self.shared), MutantFlag::default());
-        PushSender { shared, origin: Arc::default(), leaves_no_waker }
+        PushSender { shared: Arc::clone(&self.shared), origin: Arc::default() }
     }
 
     /// Returns the total size of this connection's unwritten push messages, including per-message overhead and messages
@@ -314,8 +312,6 @@ pub struct PushClosed;
 pub struct PushSender {
     shared: Arc<PushChannel>,
     origin: Arc<SenderState>,
-    /// Deliberate bug: after this sender closes, pushes from other senders no longer wake the connection.
-    pub leaves_no_waker: MutantFlag,
 }
 
 impl PushSender {
@@ -401,7 +397,7 @@ impl PushSender {
         self.shared.has_closed.store(true, Ordering::Release);
         // Make the next `collect_pushes` register a new waker, because the current waker is consumed below. Otherwise the
         // connection would miss pushes from other senders.
-        self.shared.has_new_frames.store(!self.leaves_no_waker.is_on(), Ordering::Release);
+        self.shared.has_new_frames.store(true, Ordering::Release);
         let waker = waiting.waker.take();
         drop(waiting);
         self.shared.drained.notify_waiters();

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::buggy_disk::BuggyDisk;
 use super::clock::{HostClock, SimClock, sim_sleep};
 use super::config::{SimConfig, TaskCleanup};
 use super::crash::{ArmedCrash, CrashKind, CrashPoint};
@@ -188,8 +187,7 @@ impl SimHost {
         let mut draw = Prng::new(stream_seed(self.shared.root, "boot", boot));
         let base_ns = draw.between(1, 1 << 50);
         let host = || Arc::clone(&self.shared);
-        let disk = Arc::new(SimDisk::new(OpRunner { host: host(), boot }));
-        let disk = BuggyDisk::wrap(disk, &self.shared.config.mutants);
+        let disk: Arc<dyn crate::Disk> = Arc::new(SimDisk::new(OpRunner { host: host(), boot }));
         let clock = Arc::new(SimClock::new(host(), base_ns));
         let io = Io::new(
             Arc::clone(&disk),
@@ -200,7 +198,7 @@ impl SimHost {
         )
         .with_probe(Arc::new(SimProbe::new(host(), boot)));
         let capacity = io.knob(crate::site!("disk.closable_files"), 1_024, MIN_CLOSABLE_FILES);
-        let capacity = if crate::mutant!(io, idle_files_stay_open) { u64::MAX } else { capacity };
+
         io.with_disk(Arc::new(FileCache::new(disk, clock, capacity)))
     }
 

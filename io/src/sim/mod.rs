@@ -8,8 +8,8 @@
 //! - `host` is the machine, `config` its settings, and `run` the runtime.
 //! - `disk` and `file` implement the traits, and `op` gives each operation its latency and faults. `state` holds the disk:
 //!   `directory_tree` models directories, and `inode` the cached and the durable contents (`image`) of a file.
-//! - `crash` decides what survives a crash, `fault` defines the faults that can be injected, and `buggy_disk` has deliberate
-//!   durability bugs that the checkers must detect. `history` records the changes and syncs for them.
+//! - `crash` decides what survives a crash, and `fault` defines the faults that can be injected. `history` records the
+//!   changes and syncs for the checkers.
 //! - `clock`, `entropy`, `task` and `probe` implement the other traits. `generated` switches generated mutants.
 //! - `net` and `chunked_stream` provide in-memory connections, and `link_conformance` tests the contract of a cluster link.
 //!
@@ -22,7 +22,6 @@
 //!
 //! Multiple hosts, network faults, histories and checkers belong to the `sim` package.
 
-mod buggy_disk;
 mod chunked_stream;
 mod clock;
 mod config;
@@ -50,7 +49,6 @@ mod search_size;
 mod state;
 mod task;
 
-pub use buggy_disk::disk_bugs;
 pub use chunked_stream::ChunkedStream;
 pub use config::{
     ClockConfig, Latency, MetadataOrder, Perturbation, SectorWrites, SimConfig, SurvivalRate,

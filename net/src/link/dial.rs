@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::NodeId;
 use tokio::sync::Notify;
 
 use super::address::{host_and_port, multiaddr};
@@ -168,9 +168,7 @@ impl LinkContext {
     }
 
     pub(super) fn handle_introduction(&self, body: &[u8]) {
-        if let Some(Introduction { node, address }) = Introduction::decode(body)
-            && !mutant!(self.io, introduction_ignored)
-        {
+        if let Some(Introduction { node, address }) = Introduction::decode(body) {
             self.record_address(node, address);
         }
     }

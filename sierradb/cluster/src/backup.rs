@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use sierradb::backup::{BackupError, Frames, LogPlace};
 use sierradb::{BackupReports, Feature, PartitionId, ReadError};
-use sierradb_io::{NodeId, mutant, site};
+use sierradb_io::{NodeId, site};
 
 use crate::append::AppendRouter;
 use crate::base::NodeContext;
@@ -73,7 +73,7 @@ impl Backups {
     /// appends if needed.
     pub(crate) async fn snapshot_counts(&self) -> Result<Vec<u64>, BackupError> {
         let first = self.event_counts().await?;
-        if mutant!(self.cx.io, moment_not_confirmed) || first == self.event_counts().await? {
+        if first == self.event_counts().await? {
             return Ok(first);
         }
         for attempt in 0..PAUSE_ATTEMPTS.0 {

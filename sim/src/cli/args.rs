@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn unknown_mutant_name_is_rejected() {
-        assert_eq!(parse_mutant("skip_sync"), Ok("skip_sync".to_owned()));
-        assert!(parse_mutant("skip_sink").is_err_and(|error| error.contains("skip_sync")));
+        assert_eq!(parse_mutant("skip_dir_sync"), Ok("skip_dir_sync".to_owned()));
+        assert!(parse_mutant("skip_dir_sink").is_err_and(|error| error.contains("skip_dir_sync")));
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::args::{CliError, parse_mutant, print_line};
-use crate::mutants::{HARD_TO_DETECT, test_mutants};
+use crate::mutants::test_mutants;
 use crate::results::{PATH, Results};
 
 #[derive(Debug, clap::Args)]
@@ -39,11 +39,10 @@ pub(super) fn run(args: &MutantArgs) -> Result<u8, CliError> {
             }
             None => {
                 survivors += 1;
-                let is_explained = HARD_TO_DETECT.iter().any(|(known, _)| *known == name);
-                has_failed |= !is_explained;
+                has_failed = true;
                 let budget = verdict.mutant.budget_seeds;
-                let verdict = if is_explained { "HARD    " } else { "SURVIVED" };
-                print_line(&format!("{verdict} {name:<27} {breaks:<81} {lane:<10} {budget} seeds"));
+
+                print_line(&format!("SURVIVED {name:<27} {breaks:<81} {lane:<10} {budget} seeds"));
             }
         }
         if let Some((seed, signature)) = &verdict.unrelated {

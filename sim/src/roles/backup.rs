@@ -37,8 +37,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::corrupt::BackupMutation;
 use self::machine::ToolFault;
 use self::operator::Operator;
-use super::{ActorEnv, RoleKind, Script, SeededAction, TimedStep, pick, seeded_script};
-use crate::mutants::{Mutant, cluster_bug, server_bug};
+use super::{ActorEnv, Script, SeededAction, TimedStep, pick, seeded_script};
+use crate::mutants::{Mutant, server_bug};
 use crate::nemesis::act::{Act, ScheduledAct};
 use crate::spec::RunSpec;
 use crate::violation::CheckResult;
@@ -46,30 +46,8 @@ use crate::workload::context::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    cluster_bug(1, "ends_read_one_by_one", "a backup reads the ends of the buckets at different times", 20),
-    server_bug("moment_not_confirmed", "a cluster backup does not confirm that its snapshot is consistent", 100),
-    server_bug("copy_not_synced", "a backup completes before its files are synced", 20),
     server_bug("restored_state_not_synced", "a restore does not sync the names of its state files", 20),
     server_bug("manifest_before_logs", "a partly restored directory can be opened", 20),
-    server_bug("history_kept", "a restored database keeps the identity of the original", 5),
-    server_bug("mirror_lengths_not_compared", "a backup does not notice a truncated segment in its mirror", 750),
-    server_bug("mirror_repair_not_synced", "a repaired segment of a backup is not synced", 60),
-    server_bug("resume_point_not_saved", "an interrupted backup starts from the beginning", 750),
-    server_bug("foreign_names_refused", "a backup refuses a target that contains `.snapshot`", 30),
-    server_bug("directory_sync_required", "a backup fails where directories cannot be synced", 100),
-    server_bug("staging_directory_ignored", "a server creates an empty database where a restore has just begun", 150),
-    cluster_bug(1, "idle_files_stay_open", "a server keeps all its sealed files open", 30),
-    cluster_bug(1, "pruned_before_catalog", "a backup drops content while its catalog still lists the snapshots that need it", 60),
-    cluster_bug(1, "pruned_to_newest_snapshot", "a backup drops content that its oldest snapshot needs", 60),
-    cluster_bug(1, "catalog_put_unconditional", "a backup to S3 overwrites the catalog of a later run", 60),
-    cluster_bug(1, "pieces_deleted_before_catalog", "a backup to S3 deletes objects that its catalog still lists", 30),
-    cluster_bug(1, "replaced_pieces_kept", "a backup to S3 keeps the objects that an erasure has replaced", 30),
-    Mutant { beside: Some(RoleKind::Order), ..cluster_bug(3, "followed_past_closed_time", "a continuous backup copies events beyond the closed time", 200) },
-    cluster_bug(1, "closed_by_wall_clock", "a backup takes the time of a wall clock for a closed time", 100),
-    cluster_bug(1, "point_lacks_content", "a restore accepts a moment whose content the backup has dropped", 60),
-    Mutant { beside: Some(RoleKind::Forget), ..cluster_bug(1, "split_leaves_removals_behind", "a restore with more buckets leaves erasures and trims in their old bucket", 60) },
-    Mutant { beside: Some(RoleKind::Forget), ..cluster_bug(1, "split_keeps_elapsed_in_one_bucket", "a restore with more buckets restarts grace periods in the new buckets", 60) },
-    Mutant { beside: Some(RoleKind::Groups), ..cluster_bug(1, "split_swaps_group_positions", "a restore with more buckets gives a group the positions of other partitions", 60) },
 ];
 
 /// Steps that would begin this long after the faults have ended are skipped, so that a slow machine does not prolong the run.

@@ -39,17 +39,8 @@ use crate::workload::context::now_ms;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    cluster_bug(1, "window_skips_frame", "a scan skips the first frame that it has not prefetched", 250),
     cluster_bug(3, "pull_stale", "a read across partitions does not ask for the commit index", 200),
-    server_bug("wrong_database_served", "a client that expects another database stays connected", 50),
-    server_bug("reset_keeps_subscriptions", "subscriptions continue after RESET", 20),
     server_bug("prefix_ignored", "ESTREAMS lists streams that do not have the prefix", 20),
-    server_bug("filtered_read_polls", "an append does not wake a blocking read that has a filter", 30),
-    server_bug("block_ends_early", "EREAD waits for half of the time that BLOCK gives", 20),
-    server_bug("duplicate_unexplained", "DUPEVENT does not describe the stored event", 20),
-    server_bug("generated_id_misplaced", "a generated event id has the hash of another partition key", 20),
-    server_bug("pattern_skips_first", "a pattern with from=0 starts at the second event", 20),
-    server_bug("fields_in_stored_order", "ESCAN returns FIELDS in the order of the event map instead of the requested order", 20),
 ];
 
 /// One step in the script of the simulated client that tests every command.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use super::{ActorEnv, Script, SeededAction, TimedStep, seeded_script};
-use crate::mutants::{Mutant, cluster_bug, server_bug};
+use crate::mutants::{Mutant, server_bug};
 use crate::spec::RunSpec;
 use crate::violation::CheckResult;
 
@@ -18,7 +18,6 @@ use crate::violation::CheckResult;
 pub(super) const BUGS: &[Mutant] = &[
     server_bug("dump_cut_at_each_end", "an ordered dump cuts each partition at its own end", 20),
     server_bug("import_pipelines_stream", "an import without versions pipelines the appends to one stream", 20),
-    cluster_bug(1, "ordered_append_starts_early", "after CLIENT ORDERED, an append overtakes one that waits", 100),
 ];
 
 /// The number of runs of each tool during the faults. One more follows them.

@@ -27,24 +27,9 @@ use crate::violation::{CheckResult, Violation};
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     server_bug("filter_next_jumps", "a filtered read continues at the end of the log, after matches that it has not returned", 10),
-    cluster_bug(1, "chunk_end_missed", "the secondary index misses matches at the end of a segment", 40),
-    cluster_bug(1, "unsealed_skipped", "a search skips the segments that are not sealed", 10),
-    cluster_bug(1, "unindexed_skipped", "a search skips the events that have no secondary index", 40),
-    cluster_bug(1, "stale_index_used", "a search misses the events after a saved secondary index", 100),
-    cluster_bug(1, "saved_tags_forgotten", "the tags of an unsealed segment are forgotten after a restart", 100),
-    cluster_bug(1, "saved_prefixes_forgotten", "the stream ids of an unsealed segment are forgotten after a restart", 100),
-    cluster_bug(1, "tags_in_flight_unseen", "a condition does not see the tags of appends in flight", 20),
-    cluster_bug(1, "repeat_checked_again", "the conditions of a repeated write are checked again", 20),
-    cluster_bug(1, "other_key_counts", "a condition sees the events of other keys in its partition", 20),
-    cluster_bug(1, "commit_during_check_missed", "a condition misses what is committed while it reads the disk", 100),
     cluster_bug(1, "write_id_ignores_key", "the event ids of a write do not depend on its key", 10),
     cluster_bug(3, "forwarded_conditions_dropped", "a forwarded write loses its conditions", 10),
-    cluster_bug(1, "last_brace_taken", "a command takes the key from the last braces of a name", 40),
-    Mutant { beside: Some(RoleKind::Members), ..server_bug("joiner_keeps_own_rule", "a node that joins keeps its own key rule", 100) },
-    Mutant { beside: Some(RoleKind::Members), ..server_bug("joiner_uses_whole_names", "a node that joins a cluster with a single key uses whole names", 200) },
-    cluster_bug(1, "key_name_bypasses_rule", "the name after KEY bypasses the key rule", 40),
     cluster_bug(1, "strict_skips_checked_streams", "a strict write does not look up the streams that it checks", 40),
-    cluster_bug(3, "written_without_read_index", "a follower answers EWRITTEN without the read index", 100),
 ];
 
 /// The number of `Race` steps (concurrent writes) and the number of read steps to run while faults are injected.

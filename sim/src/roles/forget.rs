@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 
 use self::client::{Client, RoleState};
-use super::{ActorEnv, Role, RoleKind, Script, SeededAction, TimedStep, pick, seeded_script};
+use super::{ActorEnv, Role, Script, SeededAction, TimedStep, pick, seeded_script};
 use crate::config::FaultClass;
-use crate::mutants::{Mutant, cluster_bug, server_bug};
+use crate::mutants::{Mutant, cluster_bug};
 use crate::nemesis::act::{
     Act, CrashTrigger, DiskFailure, PartitionKind, REMOVAL_MARKS, ScheduledAct,
 };
@@ -36,37 +36,9 @@ use crate::workload::random_plan::{client_plans, has_huge_transactions};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    cluster_bug(1, "salt_compared", "a retry is compared with the salt of the stored event", 20),
-    cluster_bug(1, "overwrite_before_journal", "a frame is overwritten before the redaction journal is durable", 200),
     cluster_bug(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
-    cluster_bug(1, "erased_tag_stays_indexed", "a secondary index keeps the hash of an erased tag", 20),
-    cluster_bug(1, "purge_keeps_unsealed", "an erasure leaves the hashes of its tags in `unsealed.sdx`", 40),
-    cluster_bug(1, "cached_content_served", "a read returns erased content from the stream cache", 40),
-    cluster_bug(1, "recent_frames_kept", "a read returns erased content from the recent frames in memory", 100),
-    Mutant { beside: Some(RoleKind::Offline), ..cluster_bug(3, "mend_restores_content", "a repair from another replica writes erased content back", 400) },
-    Mutant { beside: Some(RoleKind::Members), ..cluster_bug(1, "mask_chosen_again", "a redacted frame gets another mask when it is replicated", 200) },
-    cluster_bug(3, "stale_replica_serves_erased", "a replica serves an event before it has applied its erasure", 100),
-    Mutant { beside: Some(RoleKind::Members), ..cluster_bug(3, "raft_keeps_erased", "a leader sends erased content from its memory to a new replica", 400) },
-    Mutant { beside: Some(RoleKind::Members), ..server_bug("pending_counts_voters", "`pending` ignores learners and removed replicas", 400) },
-    Mutant { beside: Some(RoleKind::Backup), ..cluster_bug(1, "mirror_skips_old_segments", "a backup does not redact the older segments of its mirror", 60) },
-    Mutant { beside: Some(RoleKind::Backup), ..cluster_bug(1, "restore_ignores_tombstones", "a restore ignores the erasures that its mirror has not applied", 200) },
-    cluster_bug(1, "notice_suppressed", "a client that takes the id of a notice keeps it from being appended", 40),
-    cluster_bug(1, "find_skips_trimmed", "the search for an erasure leaves out trimmed events", 60),
-    cluster_bug(1, "has_more_ignores_trims", "`has_more` counts trimmed events", 40),
-    cluster_bug(1, "trimmed_not_reported", "a scan does not report the trimmed events that it has passed", 20),
-    cluster_bug(1, "undo_restores_final", "an undo restores events whose trim is final", 40),
-    cluster_bug(1, "stale_bitmap_used", "reads keep the bitmap from before an undo", 40),
     cluster_bug(1, "trimmed_stream_restarts", "the versions of a fully trimmed stream begin again", 40),
-    cluster_bug(1, "undoable_compacted", "compaction drops events whose trim can still be undone", 100),
-    cluster_bug(1, "rename_before_sync", "a compacted segment replaces the original before it is synced", 100),
-    cluster_bug(1, "redaction_lost_in_compaction", "compaction brings back content that was erased meanwhile", 200),
-    cluster_bug(3, "retention_trusts_own_clock", "a leader measures the age of events by its own clock alone", 200),
     cluster_bug(1, "retention_uses_timestamps", "a retention rule measures age by the clients' timestamps", 40),
-    cluster_bug(1, "retention_trims_unreadable", "a retention rule trims a corrupt event of a kept stream", 60),
-    cluster_bug(1, "log_uses_reserve", "a fast log grows through the reserve of its disk", 20),
-    cluster_bug(1, "full_disk_refuses_rules", "a full disk refuses the notes that would free space", 20),
-    cluster_bug(3, "grace_ignores_other_nodes", "a leader makes trims final by its own grace period alone", 100),
-    Mutant { beside: Some(RoleKind::Groups), ..cluster_bug(1, "retention_passes_group", "a retention rule trims events that a group has not processed", 100) },
 ];
 
 /// The number of steps that each client performs while faults are injected.

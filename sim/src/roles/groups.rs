@@ -29,23 +29,7 @@ use crate::violation::{CheckResult, Violation};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    cluster_bug(1, "old_delivery_accepted", "a group accepts the ACK of a delivery that it has replaced", 40),
-    cluster_bug(1, "new_leader_delivers_at_once", "after a crash, a group delivers before the old leases have expired", 60),
-    cluster_bug(3, "deposed_leader_delivers", "a leader delivers a batch without confirming that it still leads", 200),
-    cluster_bug(3, "group_starts_early", "a new group starts at the end of its leader's stalled log", 200),
-    cluster_bug(1, "handover_used_twice", "the note of a planned handover is used again after a crash", 200),
-    cluster_bug(1, "position_before_park", "a group saves its positions but not its parked streams", 40),
     cluster_bug(1, "retry_skips_event", "the retry of a parked stream skips an event", 20),
-    cluster_bug(1, "parked_stream_delivered", "a group delivers the later events of a parked stream", 20),
-    cluster_bug(1, "repeated_fail_counts", "a repeated FAIL counts as another failure", 100),
-    cluster_bug(1, "claim_survives_close", "a leader keeps its right to deliver after it has closed an idle group", 60),
-    cluster_bug(1, "closed_reader_takes_batch", "a blocked READ takes a batch after its client has hung up", 60),
-    cluster_bug(1, "waits_for_shortened_lease", "after a crash, a group waits only for its shortened lease", 200),
-    cluster_bug(1, "seek_passes_parked", "SEEK FROM CURRENT drops the waiting events of parked streams", 100),
-    cluster_bug(1, "skip_drops_earlier_events", "SKIP also drops the waiting events before its own", 100),
-    cluster_bug(1, "tracks_take_no_turns", "a group stops at its limit of parked streams", 20),
-    cluster_bug(1, "wait_checks_one_lane", "WAIT looks only at the first lane", 100),
-    cluster_bug(1, "delay_tests_first_event", "DELAY holds back only the first event of a batch", 100),
 ];
 
 /// The number of workers. They are clients `0..WORKERS`, and client `WORKERS` is the operator.

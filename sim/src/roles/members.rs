@@ -30,24 +30,8 @@ use crate::violation::CheckResult;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server_bug("unsafe_drain_acknowledged", "an order that would leave too few nodes is acknowledged", 100),
-    server_bug("keep_ignored", "ECLUSTER KEEP is acknowledged but has no effect", 200),
-    server_bug("pause_ignored", "replicas move although moves are paused", 200),
-    server_bug("transfer_not_awaited", "ECLUSTER TRANSFER is acknowledged before the leader has changed", 200),
-    server_bug("all_buckets_claimed", "HELLO LAYOUT lists buckets that another node leads", 200),
-    server_bug("other_name_joins", "a node joins a cluster that has another name", 200),
-    server_bug("empty_disk_joins_anew", "a member that lost its disk joins as a new node", 300),
-    server_bug("empty_first_node_serves", "a first node that lost its disk serves an empty database", 400),
-    server_bug("seeds_not_asked", "an empty first node at a new address creates a second database", 20),
-    server_bug("name_not_looked_up", "a member with a name that lost its disk joins as a new node", 400),
-    server_bug("restored_node_founds", "a restored founder serves beside the cluster of its seeds", 100),
-    server_bug("ready_before_votes", "/caught-up passes before the votes of a replaced node are back", 200),
-    server_bug("copy_keeps_running", "a copy of a running node is not stopped", 300),
-    server_bug("divergence_ignored", "a replica with a different history is accepted", 300),
     cluster_bug(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
     cluster_bug(LARGE_NODES, "greeting_drops_zones", "a greeting carries the node table without its zones", 10),
-    server_bug("zones_without_flag", "zones are recorded although their feature flag is not enabled", 100),
-    server_bug("zone_change_ignored", "a node that restarts in another zone keeps its old one", 200),
     Mutant { beside: Some(super::RoleKind::Backup), ..server_bug("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
 ];
 

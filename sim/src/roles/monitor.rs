@@ -30,8 +30,6 @@ use crate::violation::CheckResult;
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     server_bug("streams_counted_per_segment", "DBSIZE counts a stream once for each segment that has its events", 40),
-    server_bug("dead_leader_counts", "a node that cannot reach a leader still reports it, and is ready", 200),
-    server_bug("wait_ignores_down_node", "`cluster wait` succeeds although a node is down", 80),
 ];
 
 /// One step of the `monitor` role. The first `u64` of each variant seeds the step's random choices.

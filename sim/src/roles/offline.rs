@@ -48,17 +48,7 @@ use crate::violation::CheckResult;
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server_bug("salt_shown", "a read returns the salt among the extensions of an event", 20),
     server_bug("verify_ignores_ends", "`verify` does not notice that the end of a log is missing", 40),
-    server_bug("early_page_unverified", "an index page that is read without waiting is not verified", 100),
-    server_bug("repair_not_synced", "a repair replaces segments before the new ones are synced", 40),
-    server_bug("repair_omits_last_gap", "a repair writes no placeholder events at the end of a partition", 60),
-    server_bug("repair_keeps_no_copy", "a repair truncates a log without saving the discarded bytes", 400),
-    server_bug("half_repair_opens", "a bucket opens although a repair has replaced only some segments", 100),
-    server_bug("export_leaks_copies", "a redacted export has the files in `damaged/` unredacted", 100),
-    Mutant { beside: Some(super::RoleKind::Users), ..server_bug("export_leaks_users", "an export with payloads has the password hashes of shared users", 60) },
-    server_bug("recover_keeps_corruption", "`recover` does not verify the entries that it keeps", 250),
-    server_bug("recover_keeps_identity", "`recover` leaves the database id unchanged", 40),
 ];
 
 /// Directories with more bytes than this are too expensive to copy.

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::reader::Reader;
 use self::writer::Writer;
-use super::{ActorEnv, RoleKind, Script, SeededAction, TimedStep, pick, seeded_script};
+use super::{ActorEnv, Script, SeededAction, TimedStep, pick, seeded_script};
 use crate::mutants::{Mutant, cluster_bug, server_bug};
 use crate::nemesis::act::{Act, ScheduledAct};
 use crate::spec::RunSpec;
@@ -26,20 +26,8 @@ use crate::violation::{CheckResult, Violation};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    cluster_bug(1, "clock_per_bucket", "each bucket takes its append times from a clock of its own", 5),
-    server_bug("in_flight_ignored", "an ordered read does not wait for earlier appends that are in flight", 430),
-    cluster_bug(3, "closed_without_tick", "a leader closes a time that its log does not protect from later leaders", 10),
-    cluster_bug(3, "new_leader_skips_lease", "a new leader appends at times that its predecessor may have closed", 5),
-    cluster_bug(5, "forwarded_without_clock", "a node ignores the clock in forwarded appends and their replies", 5),
     server_bug("timestamp_becomes_position", "the reply to a write takes a client's timestamp for the append time", 10),
-    cluster_bug(5, "queued_before_cause", "a write with AFTER is queued before the order clock is raised", 60),
-    server_bug("log_merge_starts_unsorted", "a merge of the logs begins with the first event of each", 100),
-    server_bug("short_search_splits", "with WHOLE, a search that runs out of work or bytes ends the batch", 30),
-    server_bug("partial_span_returned", "a backward read returns a span that it has searched only partly", 30),
-    cluster_bug(3, "flag_before_confirmation", "a feature is used before all nodes have enabled it", 85),
     cluster_bug(3, "notes_counted", "DBSIZE counts the streams of notes", 5),
-    Mutant { beside: Some(RoleKind::Backup), ..cluster_bug(3, "moment_without_notes", "a backup snapshot does not count notes", 10) },
-    Mutant { beside: Some(RoleKind::Backup), ..cluster_bug(3, "restore_loses_flag", "a restored database does not require the features that its notes need", 20) },
 ];
 
 /// The number of `Chain` steps (sequences of dependent appends) and the number of read steps to run while faults are

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Prng;
 use sierradb_protocol::Value;
 
-use super::{ActorEnv, RoleKind, Script, TimedStep};
+use super::{ActorEnv, Script, TimedStep};
 use crate::disks::{DIR, DurableView};
 use crate::lane::everything::fleet::{MemberStatus, StartMode};
 use crate::mutants::{Mutant, cluster_bug, server_bug};
@@ -24,11 +24,8 @@ use crate::workload::context::{now_ms, sleep_ms};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server_bug("unfit_leader_stays", "a leader whose disk is full or stalled does not transfer its leadership", 400),
-    cluster_bug(3, "local_reads_never_expire", "a replica that is cut off serves reads after READONLY for ever", 100),
     cluster_bug(3, "readwrite_ignored", "reads stay local after READWRITE", 200),
     server_bug("last_bucket_unwatched", "a reader of several remote buckets is not woken by the last one", 400),
-    Mutant { beside: Some(RoleKind::Groups), ..cluster_bug(3, "call_without_timeout", "a request to another node waits forever for a lost reply", 200) },
 ];
 
 /// The time allowed to detect a dead link (3 s), reconnect (1 s), elect a leader (2 s) and append.

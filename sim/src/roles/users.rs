@@ -52,31 +52,8 @@ use crate::workload::context::{now_ms, sleep_ms};
 
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
-    server_bug("erase_needs_only_write", "a user who may append may also erase", 60),
-    server_bug("later_streams_unjudged", "permissions are checked only for the first stream of a transaction", 20),
-    server_bug("write_prefixes_listed", "HELLO lists the prefixes that a user may append to as readable", 20),
-    server_bug("event_unjudged", "EGET returns an event without checking permissions for its stream", 20),
-    server_bug("fields_unjudged", "ESCAN with FIELDS does not check permissions for its stream", 50),
     server_bug("rights_of_login_kept", "a connection keeps the permissions that it had at login", 20),
-    server_bug("subscription_outlives_right", "a subscription continues after its permission is revoked", 20),
-    server_bug("ended_request_lasts", "a lost permission closes a connection whose transaction has ended", 100),
-    server_bug("seek_sees_all_streams", "EPSEEK finds an event that the user may not read", 100),
-    server_bug("users_not_synced", "a change to a user is acknowledged before it is durable", 20),
-    server_bug("own_event_hidden", "EGET misses a readable event if an unreadable one has the same id", 40),
-    server_bug("waiting_request_unchecked", "a request that waits in a pipeline keeps a permission that was revoked", 100),
-    server_bug("denied_exec_keeps_queue", "a denied EXEC leaves the transaction open", 30),
-    server_bug("idle_rule_accepted", "ACL SETUSER accepts a rule that has no effect", 20),
-    server_bug("users_edit_lost", "a change to a user overwrites an edit of the users file", 30),
-    server_bug("users_not_saved", "ACL SAVE does not write the users file", 30),
-    server_bug("lost_users_start_open", "a server whose users have vanished starts without a login", 60),
-    server_bug("later_prefixes_unjudged", "only the first PREFIX of a filter needs a permission", 30),
-    server_bug("check_unjudged", "the conditions of a write need no permission", 30),
-    server_bug("right_login_waits", "wrong passwords hold up a login with the right one", 30),
-    Mutant { beside: Some(super::RoleKind::Members), ..server_bug("new_node_open", "a new node serves without a login although its cluster requires one", 200) },
-    Mutant { beside: Some(super::RoleKind::Groups), ..server_bug("group_filter_unjudged", "a user can use a group whose filter reaches streams that it may not read", 100) },
     cluster_bug(3, "users_overwritten", "concurrent changes of a user through different nodes overwrite each other", 20),
-    Mutant { beside: Some(super::RoleKind::Members), ..server_bug("serves_before_users", "a joined or restored node serves before it has read the shared users", 60) },
-    cluster_bug(3, "remote_revocation_ignored", "a change of users through another node closes no subscription", 30),
 ];
 
 /// How long after the faults the administrator continues its script if users are shared. Without a leader, each step

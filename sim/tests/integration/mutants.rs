@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use sim::marks::REQUIRED_MARKS;
-#[cfg(feature = "mutants")]
-use sim::mutants::HARD_TO_DETECT;
+
 use sim::mutants::all as mutants;
 use sim::promises::PROMISES;
 use sim::results::Results;
@@ -56,8 +55,8 @@ fn the_list_of_deliberate_bugs_matches_the_source() {
     let mut arguments = all("mutant!(", ")");
     arguments.extend(all("mutant_flag!(", ")"));
     let in_product = arguments.iter().filter_map(|it| it.split_once(", ")).map(|(_, name)| name);
-    let in_disk = sierradb_io::sim::disk_bugs().map(ToOwned::to_owned);
-    let found: BTreeSet<String> = in_product.map(ToOwned::to_owned).chain(in_disk).collect();
+
+    let found: BTreeSet<String> = in_product.map(ToOwned::to_owned).collect();
     let listed = mutants().map(|mutant| mutant.name.to_owned()).collect();
     assert_eq!(found, listed);
 }
@@ -86,8 +85,8 @@ fn every_guarantee_has_a_checker_that_caught_at_least_one_deliberate_bug() {
 #[test]
 fn every_deliberate_bug_is_caught_within_its_seed_budget() {
     let verdicts: Vec<_> = sim::mutants::test_mutants(&[], 0, 2).collect();
-    let is_known = |name: &str| HARD_TO_DETECT.iter().any(|(hard, _)| *hard == name);
+
     let survivors = verdicts.iter().filter(|it| it.killed.is_none()).map(|it| it.mutant.name);
-    let surprising: Vec<&str> = survivors.filter(|name| !is_known(name)).collect();
+    let surprising: Vec<&str> = survivors.collect();
     assert!(surprising.is_empty(), "nothing noticed {surprising:?}");
 }

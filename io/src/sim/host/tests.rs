@@ -325,7 +325,7 @@ fn simulated_clock_reflects_injected_drift_jumps_and_freezes() {
 
 #[test]
 fn probe_keeps_randomized_limits_in_range_and_enables_only_the_configured_bugs() {
-    let mutants = std::collections::BTreeSet::from(["skip_sync".to_owned()]);
+    let mutants = std::collections::BTreeSet::from(["skip_dir_sync".to_owned()]);
     let config = SimConfig { knobs: crate::sim::Perturbation::On, mutants, ..SimConfig::default() };
     let mut odd = 0;
     for seed in 0..64 {
@@ -335,7 +335,7 @@ fn probe_keeps_randomized_limits_in_range_and_enables_only_the_configured_bugs()
         assert!((2..=4_096).contains(&value));
         odd += u32::from(value != 4_096);
         let probe = SimProbe::new(Arc::clone(&host.shared), 1);
-        assert!(crate::Probe::mutant(&probe, "mutant/skip_sync"));
+        assert!(crate::Probe::mutant(&probe, "mutant/skip_dir_sync"));
         assert!(!crate::Probe::mutant(&probe, "mutant/retry_sync"));
     }
     assert!((4..40).contains(&odd), "{odd} of 64");

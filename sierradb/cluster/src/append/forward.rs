@@ -207,10 +207,7 @@ impl AppendRouter {
             let body = async move {
                 this.pause.wait_until_resumed(&this.cx.io).await;
                 let Some(batch) = line.take_batch() else { return };
-                let mut forwarded = ForwardedBatch::new(bucket_id, batch, this.cx.append_timeout);
-                if mutant!(this.cx.io, parcel_reversed) {
-                    forwarded.left.reverse();
-                }
+                let forwarded = ForwardedBatch::new(bucket_id, batch, this.cx.append_timeout);
                 this.forward_with_retries(forwarded).await;
             };
             self.cx.io.spawner().spawn(name, Box::pin(body));
@@ -389,7 +386,7 @@ impl AppendRouter {
             answers.push(pending.await);
         }
         let is_refused = |answer: &AppendReply| answer.as_ref().is_err_and(is_conflict);
-        if !answers.iter().any(is_refused) || mutant!(self.cx.io, refusal_not_confirmed) {
+        if !answers.iter().any(is_refused) {
             return answers;
         }
         self.cx.io.chaos(site!("append.refused")).await;

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use sierradb::PartitionId;
-use sierradb_io::{NodeId, mutant, site};
+use sierradb_io::{NodeId, site};
 
 use super::forward::{AppendRouter, ForwardedBatch};
 use crate::base::limits::CALL_TIMEOUT;
@@ -27,9 +27,6 @@ impl AppendRouter {
         leader: NodeId,
         term: u64,
     ) -> bool {
-        if mutant!(self.cx.io, retry_outruns) {
-            return true;
-        }
         let marks = forwarded.place.append_ids();
         let Some(stored) =
             self.query_stored(leader, term, forwarded.bucket_id, marks.clone()).await
@@ -97,9 +94,7 @@ impl AppendRouter {
         }
         self.peers.calls.wait_for_batches(node, bucket_id).await;
         // Wait for all pending log entries, because an append that has already failed with a timeout may still commit.
-        if !mutant!(self.cx.io, unsettled_forgotten) {
-            self.cx.io.timeout(self.cx.append_timeout, handle.log.settled()).await?;
-        }
+        self.cx.io.timeout(self.cx.append_timeout, handle.log.settled()).await?;
         if !leads() {
             return None;
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Fut, NodeId, mutant};
+use sierradb_io::{Fut, NodeId};
 
 use super::Leaders;
 use crate::base::limits::{
@@ -106,9 +106,6 @@ impl Leaders {
             }
             if let Some(leader) = leader {
                 self.request_transfer(bucket_id, leader, to);
-                if mutant!(self.cx.io, transfer_not_awaited) {
-                    return true;
-                }
             }
             self.cx.io.sleep(LEADER_WAIT).await;
         }

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::try_join_all;
 use sierradb::note::{self, NoteStream};
 use sierradb::{AppendError, ExpectedVersion, Feature, Features, ReadRange};
-use sierradb_io::{NodeId, mutant, site};
+use sierradb_io::{NodeId, site};
 
 use crate::append::AppendRouter;
 use crate::base::limits::{CALL_TIMEOUT, ENABLE_ATTEMPTS};
@@ -133,7 +133,7 @@ impl FeatureFlags {
         for node in nodes().filter(|node| *node != self.cx.id) {
             match self.peers.greetings().get(&node).map(|it| it.supports(feature.into())) {
                 Some(true) => {}
-                _ if mutant!(self.cx.io, flag_before_confirmation) => {}
+
                 Some(false) => return Err(EnableError::Unsupported(node_index(node))),
                 None => return Err(EnableError::Unconfirmed(node_index(node))),
             }
@@ -144,8 +144,7 @@ impl FeatureFlags {
         let confirm = |node| {
             let wanted = layout.table.version;
             async move {
-                let is_confirmed = self.enable_on_node(node, feature).await == Some(wanted)
-                    || mutant!(self.cx.io, flag_before_confirmation);
+                let is_confirmed = self.enable_on_node(node, feature).await == Some(wanted);
                 is_confirmed.then_some(()).ok_or(EnableError::Unconfirmed(node_index(node)))
             }
         };
@@ -204,12 +203,6 @@ impl FeatureFlags {
     }
 
     async fn store_features(&self, features: Features) -> bool {
-        if features.contains(Feature::SingleKey) && mutant!(self.cx.io, joiner_uses_whole_names) {
-            return true;
-        }
-        if features.contains(Feature::BraceKeys) && mutant!(self.cx.io, joiner_keeps_own_rule) {
-            return true;
-        }
         let stored = self.cx.database.require_features(features).await;
         if let Err(error) = &stored {
             tracing::error!(%error, "failed to enable the features that the cluster uses; check the disk");

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sierradb::replica::Membership;
-use sierradb_io::{LinkEpoch, Mono, NodeId, mutant, mutant_flag, site};
+use sierradb_io::{LinkEpoch, Mono, NodeId, site};
 
 use crate::base::limits::{RECONCILE_INTERVAL, REPORT_INTERVAL};
 use crate::base::{NodeContext, node_index, node_of};
@@ -17,7 +17,7 @@ use crate::message::{LeaderReport, MoveProgress, MoveStage, NodeReport, ReplicaR
 use crate::peers::{CallId, Peers, Reports};
 use crate::replica::{ChangeProposal, Progress};
 use crate::replication::{ReplicaHandle, Replicas};
-use crate::topology::{Decision, DeliberateBugs, MovePlanner, NodeState, Step, Topology};
+use crate::topology::{Decision, MovePlanner, NodeState, Step, Topology};
 
 /// The state of a bucket that this node leads, for one term.
 #[derive(Default)]
@@ -176,7 +176,7 @@ impl LeaderState {
             report.is_none_or(|it| it.life == *life && !it.has_replica(bucket_id, *id))
         });
         let (target, progress) = (look.layout.target_nodes(bucket_id), handle.progress());
-        let is_level = |it: &&Progress| it.is_caught_up || mutant!(io, learner_votes_empty);
+        let is_level = |it: &&Progress| it.is_caught_up;
         let is_lost = |it: &&Progress| it.is_silent && self.is_replica_lost(look, bucket_id, it.id);
         let situation = MovePlanner {
             members,
@@ -187,18 +187,12 @@ impl LeaderState {
             lost: progress.iter().filter(is_lost).map(|it| it.id).collect(),
             reachable: &look.reachable,
             zones: table.zones.as_ref(),
-            bugs: DeliberateBugs {
-                leaves_two_voters: mutant_flag!(io, second_node_votes),
-                removes_first: mutant_flag!(io, working_voter_leaves_first),
-                reuses_ids: mutant_flag!(io, replica_id_reused),
-            },
         };
         let (verdict, is_planning) = (situation.decide(), handle.status().planning.is_some());
         #[cfg(feature = "recompute")]
         io.recompute(|_| situation.check_decision(verdict));
         let stage = self.move_stage(look, members, verdict);
-        let is_paused = table.is_paused && !mutant!(io, pause_ignored);
-        let is_held_up = is_paused || look.outdated.is_some();
+        let is_held_up = table.is_paused || look.outdated.is_some();
         if let Decision::Take(step) = verdict
             && is_planning
             && !is_held_up

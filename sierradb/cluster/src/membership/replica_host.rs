@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
-use sierradb_io::{NodeId, TaskName, mutant, site};
+use sierradb_io::{NodeId, TaskName, site};
 
 use crate::base::limits::{HOST_RETRY_DELAY, MAX_COPIES};
 use crate::base::{NodeContext, hosts_replica, is_removed, node_of};
@@ -125,8 +125,7 @@ impl ReplicaHost {
     fn can_delete(&self, handle: &ReplicaHandle) -> bool {
         let bucket_id = handle.log.bucket_id();
         let members = self.replicas.members(bucket_id);
-        let is_awaited =
-            members.changed_voter == handle.id && !mutant!(self.cx.io, removed_goes_at_once);
+        let is_awaited = members.changed_voter == handle.id;
         let is_out = match handle.id {
             0 => members.number > 0 && !hosts_replica(self.cx.id, &members),
             id => is_removed(id, &members) && !is_awaited,
@@ -202,9 +201,6 @@ impl ReplicaHost {
     /// Starts the tasks of a replica, which run until it is retired.
     pub(crate) fn start_replica(self: &Arc<Self>, log: ReplicaLog) {
         let Some(mut start) = log.take_start() else { return };
-        if mutant!(self.cx.io, vote_forgotten) {
-            start.vote = 0;
-        }
         if !self.belongs_to_cluster(&log, start.replica) {
             start.standing = Standing::Forgotten;
         }

@@ -202,15 +202,11 @@ impl TableManager {
                 return None;
             }
             let table = self.peers.topology().table.clone();
-            if table.version >= members.table_index || mutant!(self.cx.io, old_table_amended) {
+            if table.version >= members.table_index {
                 let next = match change(&table) {
                     Ok(Some(next)) => next,
                     Ok(None) => return Some(Ok(table)),
-                    Err(TableError::TooFew { .. })
-                        if mutant!(self.cx.io, unsafe_drain_acknowledged) =>
-                    {
-                        return Some(Ok(table));
-                    }
+
                     Err(error) => return Some(Err(error)),
                 };
                 let (term, table) = (status.leadership.term, Some(next.encode()));
@@ -338,7 +334,6 @@ impl TableManager {
         };
         let is_empty = reports.get(node).is_none_or(|report| report.replicas.is_empty());
         is_empty && (0..self.cx.database.bucket_count()).all(is_free)
-            || mutant!(self.cx.io, holder_forgotten)
     }
 
     /// Queues a committed node table, to be saved and adopted if it is newer than the current one.

@@ -10,7 +10,6 @@
 //! placement from it.
 
 use sierradb::Feature;
-use sierradb_io::mutant;
 
 use super::{EnableError, TableManager};
 use crate::base::limits::{CALL_TIMEOUT, TABLE_TIMEOUT};
@@ -32,7 +31,7 @@ impl TableManager {
         if self.changed_zones(&layout.table).is_none() {
             return Ok(());
         }
-        if layout.table.zones.is_none() && !mutant!(io, zones_without_flag) {
+        if layout.table.zones.is_none() {
             let enable = Box::pin(self.features.enable(ReadMode::Linearizable, Feature::Zones));
             let enabled = io.timeout(TABLE_TIMEOUT, enable).await;
             enabled.ok_or(EnableError::Unavailable)??;
@@ -48,10 +47,8 @@ impl TableManager {
     /// Returns the zones that should replace those of `table`, if any.
     fn changed_zones(&self, table: &NodeTable) -> Option<Zones> {
         let zone = |node| {
-            let zone = match table.zone_of(node).cloned() {
-                Some(recorded) if mutant!(self.cx.io, zone_change_ignored) => recorded,
-                recorded => self.peers.configured_zone_of(node).or(recorded)?,
-            };
+            let zone =
+                self.peers.configured_zone_of(node).or_else(|| table.zone_of(node).cloned())?;
             Some((node, zone))
         };
         let zones = Zones(table.rows.iter().map(NodeRow::node).filter_map(zone).collect());

@@ -1,7 +1,7 @@
 //! The methods of [`Node`] that change the cluster: its nodes, its moves and its feature flags.
 
 use sierradb::Feature;
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::NodeId;
 use uuid::Uuid;
 
 use super::Node;
@@ -77,9 +77,6 @@ impl Node {
     /// # Errors
     /// Fails with an [`TableError`] if the node table cannot be changed.
     pub async fn cancel_drain(&self, node: NodeId) -> Result<(), TableError> {
-        if mutant!(self.parts.cx.io, keep_ignored) {
-            return Ok(());
-        }
         self.parts.table.set_node_state(node, NodeState::Active).await
     }
 

@@ -11,9 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use sierradb::Database;
-use sierradb_io::{
-    Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, Shutdown, mutant, site,
-};
+use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, Shutdown, site};
 use uuid::Uuid;
 
 use super::{BootstrapMode, NodeOptions};
@@ -212,7 +210,7 @@ impl JoiningNode<'_> {
             row.incarnation == self.record.incarnation
                 && !(row.is_founder && self.record.is_stand_in)
         };
-        if is_meant && (table.row(own).is_some_and(is_own) || mutant!(self.io, stranger_trusted)) {
+        if is_meant && table.row(own).is_some_and(is_own) {
             return Ok(Some(table));
         }
         if self.has_entries {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
 use sierradb::PartitionId;
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::NodeId;
 
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
@@ -39,7 +39,7 @@ impl Node {
     /// Fails with one of the reasons why the node has not caught up, within two seconds.
     pub async fn check_caught_up(&self, nodes: u16) -> Result<(), NotCaughtUp> {
         let parts = &self.parts;
-        if parts.has_caught_up.load(Ordering::Relaxed) || mutant!(parts.cx.io, ready_before_votes) {
+        if parts.has_caught_up.load(Ordering::Relaxed) {
             return Ok(());
         }
         let layout = parts.peers.topology();

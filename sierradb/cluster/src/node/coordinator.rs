@@ -11,7 +11,7 @@ use std::sync::Weak;
 
 use bytes::Bytes;
 use sierradb::Feature;
-use sierradb_io::{NodeId, mutant, site};
+use sierradb_io::{NodeId, site};
 
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
@@ -86,8 +86,8 @@ impl Node {
     /// request may still have been executed.
     pub async fn call_coordinator(&self, peer: NodeId, request: Bytes) -> Option<Bytes> {
         let asked = self.parts.peers.calls.request(peer, Rpc::Coordinate(request)).ok()?;
-        let factor = if mutant!(self.parts.cx.io, call_without_timeout) { 1_000 } else { 1 };
-        match self.parts.cx.io.timeout(factor * CALL_TIMEOUT, asked).await?.ok()? {
+
+        match self.parts.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
             Rpc::Coordinated(reply) => reply,
             _ => None,
         }

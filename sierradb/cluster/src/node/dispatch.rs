@@ -13,7 +13,7 @@ use bytes::Bytes;
 use sierradb::Feature;
 use sierradb::backup::LogPlace;
 use sierradb::replica::EntryPlace;
-use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, mutant, site};
+use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, site};
 
 use super::handle::NodeParts;
 use crate::base::limits::MAX_NODE;
@@ -78,8 +78,7 @@ impl NodeParts {
                         }
                         Ok(Envelope { content: Rpc::Dismissed { reason }, .. })
                             if trust.is_trusted(peer, epoch)
-                                && trust.is_duplicate_refusal(&reason)
-                                && !mutant!(self.cx.io, copy_keeps_running) =>
+                                && trust.is_duplicate_refusal(&reason) =>
                         {
                             self.cx.io.mark(site!("node.outrun"));
                             self.cx.stop_replicas.cancel();
@@ -109,7 +108,7 @@ impl NodeParts {
         body: &Bytes,
     ) -> Result<Envelope, EnvelopeError> {
         let (envelope, clock_ns) = Envelope::decode_with_clock(body)?;
-        if trust.is_trusted(peer, epoch) && !mutant!(self.cx.io, forwarded_without_clock) {
+        if trust.is_trusted(peer, epoch) {
             self.cx.database.raise_order_clock(clock_ns);
         }
         Ok(envelope)
@@ -151,7 +150,7 @@ impl NodeParts {
                     vec![self.peers.reply_greeting(None).encode(), greeting.duplicate_refusal()];
                 self.peers.link.accept_peer(peer, epoch, for_rivals);
             }
-            Err(NOT_SAVED) if !mutant!(self.cx.io, unsaved_peer_dismissed) => {}
+            Err(NOT_SAVED) => {}
             Err(reason) => {
                 self.peers.link.refuse_peer(peer, epoch);
                 // The peer then suspends its replicas, so that it cannot mislead nodes that still trust it.
@@ -258,7 +257,7 @@ impl NodeParts {
         if !is_next {
             self.cx.io.mark(site!("append.overtaken"));
         }
-        is_next || mutant!(self.cx.io, late_call_taken)
+        is_next
     }
 
     fn dispatch_rpc(

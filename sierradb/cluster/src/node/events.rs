@@ -9,7 +9,6 @@ use sierradb::{
     Horizon, Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,
     TimedEvent, Transaction, Visited,
 };
-use sierradb_io::mutant;
 use uuid::Uuid;
 
 use super::Node;
@@ -54,11 +53,6 @@ impl Node {
         bucket_id: u16,
         event_id: Uuid,
     ) -> Result<Option<EventRecord>, ReadError> {
-        if mutant!(self.parts.cx.io, written_without_read_index)
-            && let Ok(found) = self.parts.cx.database.read_event_in(bucket_id, event_id).await
-        {
-            return Ok(found);
-        }
         self.parts.reads.read_event_in(self.read_mode(), bucket_id, event_id).await
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use sierradb::replica::{Members, ReplicaLog};
 use sierradb::{Database, DatabaseOptions, Feature, OpenError};
-use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, Shutdown, mutant};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, Shutdown};
 use uuid::Uuid;
 
 use super::bootstrap::{JoinError, JoiningNode, initial_table, record_founders};
@@ -357,17 +357,12 @@ impl OpenNode {
                 self.charter.adopt_key_rule(&self.database)
             }
             BootstrapMode::Together { .. } => {}
-            _ if mutant!(self.io, joiner_keeps_own_rule) => return Ok(()),
+
             BootstrapMode::Alone { .. } | BootstrapMode::Joining(_) => {}
         }
         let [own, wanted] =
             [self.database.key_rule(), self.charter.key_rule()].map(Feature::of_key_rule);
-        let is_founder = matches!(self.options.beginning, BootstrapMode::Together { .. });
-        if own == wanted
-            || wanted == Some(Feature::SingleKey)
-                && !is_founder
-                && mutant!(self.io, joiner_uses_whole_names)
-        {
+        if own == wanted {
             return Ok(());
         }
         // The cluster's rule can be adopted only by an empty directory, or by a member that lost the rule when its

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use futures_util::future::join_all;
 use sierradb::PartitionId;
 use sierradb::backup::Fork;
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::NodeId;
 
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
@@ -219,9 +219,7 @@ impl Node {
         let is_voter = replicas.iter().any(|it| it.0 == parts.cx.id);
         BucketView {
             bucket,
-            leader: parts.replicas.reachable_leader(bucket, |node| {
-                parts.peers.is_up(node) || mutant!(parts.cx.io, dead_leader_counts)
-            }),
+            leader: parts.replicas.reachable_leader(bucket, |node| parts.peers.is_up(node)),
             applied: status.applied,
             replicas,
             learners: list(&members.learners),

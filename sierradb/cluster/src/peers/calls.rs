@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::Either;
 use sierradb::Database;
-use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName, mutant};
+use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::base::limits::{CALL_TIMEOUT, WAITING_REPLIES_BYTES, WAITING_REPLY_OVERHEAD_BYTES};
@@ -83,10 +83,7 @@ impl Drop for InFlightBatch {
 impl RpcEndpoint {
     /// Starts request numbers at a random value, so that a reply to a request from before a restart matches no new one.
     pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>, database: Database) -> Self {
-        let last_number = match mutant!(io, call_numbers_reused) {
-            true => 0,
-            false => io.entropy().stream("calls", 0).next_u64() / 2,
-        };
+        let last_number = io.entropy().stream("calls", 0).next_u64() / 2;
         let state = Mutex::new(CallTable { last_number, ..CallTable::default() });
         Self {
             io: io.clone(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use sierradb_io::{Class, ClusterLink, NodeId, mutant};
+use sierradb_io::{Class, ClusterLink, NodeId};
 use uuid::Uuid;
 
 use super::reports::{ReportCache, Reports};
@@ -130,9 +130,7 @@ impl Peers {
     /// Returns whether a peer's release supports filtered reads and conditional appends, or `None` if the peer is not
     /// currently trusted.
     pub(crate) fn supports_filters(&self, peer: NodeId) -> Option<bool> {
-        self.greetings()
-            .get(&peer)
-            .map(|greeting| greeting.protocol() >= 1 || mutant!(self.cx.io, old_peer_gets_filters))
+        self.greetings().get(&peer).map(|greeting| greeting.protocol() >= 1)
     }
 
     /// Sends this node's greeting and asks for one in reply. If it is lost, one of the two nodes retries.
@@ -163,9 +161,6 @@ impl Peers {
             extras.access = access;
             extras.order_clock_ns = self.cx.database.order_clock_ns();
             extras.enabled = self.cx.database.features().names().map(str::to_owned).collect();
-        }
-        if mutant!(self.cx.io, greeting_drops_zones) {
-            greeting.zones.iter_mut().for_each(|zones| zones.table = None);
         }
         greeting
     }

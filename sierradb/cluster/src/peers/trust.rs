@@ -11,7 +11,7 @@ mod recompute;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof, mutant};
+use sierradb_io::{ClusterLink, Io, LinkEpoch, Mono, NodeId, Proof};
 
 use super::cluster_file::{ClusterFile, Member};
 use crate::base::limits::SAVE_RETRY_DELAY;
@@ -72,7 +72,6 @@ impl PeerTrust {
     /// Returns true if the node table lists this node with its current data directory.
     pub(crate) fn is_member(&self) -> bool {
         self.table().has_incarnation(NodeId(self.record.node), self.record.incarnation)
-            || mutant!(self.io, stranger_trusted)
     }
 
     pub(crate) fn cluster_file(&self) -> &ClusterFile {
@@ -216,10 +215,10 @@ impl PeerTrust {
         greeting: &Greeting,
     ) -> Result<Member, &'static str> {
         let known = known.ok_or("NO_MEMBER")?;
-        if known.incarnation != greeting.incarnation && !mutant!(self.io, stranger_trusted) {
+        if known.incarnation != greeting.incarnation {
             return Err("INCARNATION_CHANGED");
         }
-        if !includes_known_boot(greeting, &known) && !mutant!(self.io, older_copy_trusted) {
+        if !includes_known_boot(greeting, &known) {
             return Err(BOOT_WENT_BACK);
         }
         Ok(known)

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use sierradb::{PartitionId, ReadError};
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 
 use super::ReadRouter;
 use crate::base::NodeContext;
@@ -47,8 +47,7 @@ impl ReadRouter {
         let Some(complete_at) = handle.and_then(|it| it.freshness.current_as_of()) else {
             return false;
         };
-        let is_recent = io.clock().now().since(complete_at) < LOCAL_READ_AGE
-            || mutant!(io, local_reads_never_expire);
+        let is_recent = io.clock().now().since(complete_at) < LOCAL_READ_AGE;
         // A reader that has been told of later events expects to find them.
         is_recent && database.is_level(partition) && self.has_applied_removals(partition)
     }

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject, Visited};
-use sierradb_io::mutant;
 
 use super::{ReadMode, ReadRouter};
 use crate::message::ReadRequest;
@@ -48,8 +47,7 @@ impl ReadRouter {
     /// Checking the local features is enough, because every node enables them before the first removal.
     pub(crate) fn is_removal_enabled(&self) -> bool {
         let features = self.cx.database.features();
-        (features.contains(Feature::Redaction) || features.contains(Feature::Trim))
-            && !mutant!(self.cx.io, stale_replica_serves_erased)
+        features.contains(Feature::Redaction) || features.contains(Feature::Trim)
     }
 
     /// Returns the hidden partition that stores the log records of a bucket's erasures and trims, or `None` if neither

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use futures_util::future::{join4, select_all};
 use sierradb::PartitionId;
 use sierradb::replica::Fingerprint;
-use sierradb_io::{Io, Mono, NodeId, mutant, site};
+use sierradb_io::{Io, Mono, NodeId, site};
 
 use super::Repairer;
 use super::compare_logs::{Comparison, FingerprintSource, LogPair};
@@ -156,7 +156,7 @@ impl Repairer {
                 // again during the scrub.
                 checked = self.cx.io.timeout(COMPARE_TIMEOUT, compared) => checked,
             };
-            let checked = checked.filter(|_| !mutant!(self.cx.io, divergence_ignored));
+
             let checked = checked.unwrap_or(CheckResult::Passed);
             self.report_comparison(handle, leader, checked);
             // Wait until the replica has processed the result. Use a timeout, because the same leader may need another

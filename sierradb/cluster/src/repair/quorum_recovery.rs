@@ -12,7 +12,7 @@ use sierradb::backup::Fork;
 use sierradb::repair::{RepairError, accept_log_end, renew_identity};
 use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
 use sierradb::{Feature, OpenError, PartitionId, ReadError, VerifyError};
-use sierradb_io::{DiskError, Io, mutant};
+use sierradb_io::{DiskError, Io};
 use uuid::Uuid;
 
 use super::integrity::{
@@ -211,7 +211,7 @@ impl QuorumRecovery {
                         |offset| Corruption { dir: own.dir.clone(), bucket, segment, offset };
                     match scanned {
                         ScanResult::Intact => {}
-                        _ if mutant!(self.io, recover_keeps_corruption) => {}
+
                         ScanResult::Repaired(offset) => integrity.repairable.push(place(offset)),
                         ScanResult::Unrepairable(offset) => {
                             integrity.unrepairable.push(place(offset))
@@ -252,10 +252,7 @@ impl QuorumRecovery {
         for BucketRecovery { bucket, last, .. } in shortened {
             accept_log_end(&io, &dir, bucket, last).await?;
         }
-        let identity = match mutant!(io, recover_keeps_identity) {
-            true => Uuid::nil(),
-            false => renew_identity(&io, &dir).await?,
-        };
+        let identity = renew_identity(&io, &dir).await?;
         ClusterFile::remove(&io, &dir).await?;
         Ok(identity)
     }

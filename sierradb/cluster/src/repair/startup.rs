@@ -84,7 +84,7 @@ impl Repairer {
                 break tail;
             }
             if self.find_terms(handle, &mut start).await {
-                tail = self.fetch_tail(bucket, self.tail_start(&start)).await;
+                tail = self.fetch_tail(bucket, start.committed + 1).await;
             }
             if tail.is_none() {
                 self.report_unrepaired(handle, since);

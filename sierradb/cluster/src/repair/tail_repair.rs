@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering;
 
 use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 use tokio::sync::oneshot;
 
 use super::Repairer;
@@ -28,15 +28,11 @@ impl Repairer {
         first: LogTail,
     ) -> Result<LogStart, String> {
         let bucket_id = handle.log.bucket_id();
-        let (mut from, mut first) = (self.tail_start(&start), Some(first));
+        let (mut from, mut first) = (start.committed + 1, Some(first));
         let mut whole = LogStart { standing: Standing::Sound, ..start };
         let mut to_cut = (!whole.open.is_empty()).then_some(from);
-        if mutant!(self.cx.io, refill_keeps_open) {
-            to_cut = None;
-        } else {
-            whole.open.clear();
-            whole.terms.retain(|(index, _)| *index < from);
-        }
+        whole.open.clear();
+        whole.terms.retain(|(index, _)| *index < from);
         let (mut ticket, mut progress_at) = (0, self.cx.io.clock().now());
         loop {
             let refill = match first.take() {
@@ -99,12 +95,6 @@ impl Repairer {
         }
     }
 
-    /// Returns the index of the first entry to fetch.
-    pub(super) fn tail_start(&self, start: &LogStart) -> u64 {
-        let kept = if mutant!(self.cx.io, refill_keeps_open) { start.open.len() } else { 0 };
-        start.committed + 1 + kept as u64
-    }
-
     pub(super) async fn fetch_tail(&self, bucket_id: u16, from: u64) -> Option<LogTail> {
         for node in self.replicas.other_voters(bucket_id) {
             let reply = self.peers.calls.call(node, Rpc::Refill { bucket_id, from }).await;
@@ -118,10 +108,8 @@ impl Repairer {
     /// Returns entries from index `from` on, if a quorum confirms that this node leads.
     pub(crate) async fn tail_for_peer(&self, bucket_id: u16, from: u64) -> Option<LogTail> {
         let handle = self.replicas.active(bucket_id)?;
-        if !mutant!(self.cx.io, refill_unconfirmed) {
-            let confirmed = self.cx.io.timeout(CALL_TIMEOUT, handle.catch_up()).await;
-            confirmed.filter(|is_known| *is_known)?;
-        }
+        let confirmed = self.cx.io.timeout(CALL_TIMEOUT, handle.catch_up()).await;
+        confirmed.filter(|is_known| *is_known)?;
         let (tell, told) = oneshot::channel();
         handle.with_inbox(|inbox| inbox.tail_requests.push(tell));
         let UnappliedEntries { term, committed, entries: open } =
@@ -146,7 +134,7 @@ impl Repairer {
         };
         let next = entries.last().map_or(from, |last| last.index + 1);
         let is_last = next > committed;
-        if is_last && !mutant!(self.cx.io, refill_to_commit) {
+        if is_last {
             entries.extend(open.into_iter().filter(|entry| entry.index >= next));
         }
         let entries = entries.into_iter().map(|it| (it.index, it.term, it.into_frame())).collect();

@@ -123,10 +123,7 @@ impl Replica {
         let (next, _) = from_raft(entry).members().expect("entries are verified on arrival");
         let raft = &self.node.raft;
         // Step down first: the `raft` crate panics at the next commit of a leader that is not a member.
-        if raft.state == StateRole::Leader
-            && !next.voters.contains(&raft.id)
-            && !self.bugs.leads_removed.is_on()
-        {
+        if raft.state == StateRole::Leader && !next.voters.contains(&raft.id) {
             self.send_commit_index(effects);
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, INVALID_ID);

@@ -25,7 +25,7 @@ pub(crate) use member_change::{ChangeProposal, Progress};
 pub(crate) use raft::eraftpb::Message;
 #[cfg(test)]
 pub(crate) use raft::eraftpb::MessageType;
-pub(crate) use state_machine::{DeliberateBugs, Leadership, Replica, UnappliedEntries};
+pub(crate) use state_machine::{Leadership, Replica, UnappliedEntries};
 
 #[cfg(test)]
 mod tests;

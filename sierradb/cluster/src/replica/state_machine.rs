@@ -68,24 +68,8 @@ pub(crate) struct Replica {
     pub(super) sent_commits: BTreeMap<u64, u64>,
     /// Whether `Effect::LostEntries` was emitted, which happens only once.
     is_loss_reported: bool,
-    pub(crate) bugs: DeliberateBugs,
-}
-
-/// Switches for deliberate Raft bugs, which the simulator must detect. All are off without the feature `mutants`.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct DeliberateBugs {
-    /// Votes and acknowledgements are sent before they are durable.
-    pub(crate) acks_early: MutantFlag,
-    /// A leader counts itself toward the quorum before its own sync.
-    pub(crate) counts_early: MutantFlag,
-    /// A new leader accepts appends before it has applied its whole log.
-    pub(crate) plans_early: MutantFlag,
-    /// Locally durable entries count as committed.
+    /// Deliberate bug: locally durable entries count as committed.
     pub(crate) commits_tail: MutantFlag,
-    /// Followers are sent a commit index beyond their matched index.
-    pub(crate) tells_unmatched: MutantFlag,
-    /// A leader keeps leading after its own removal.
-    pub(crate) leads_removed: MutantFlag,
 }
 
 /// The current term and leader, as far as a replica knows.
@@ -146,7 +130,7 @@ impl Replica {
             planning: None,
             sent_commits: BTreeMap::new(),
             is_loss_reported: false,
-            bugs: DeliberateBugs::default(),
+            commits_tail: MutantFlag::default(),
         };
         replica.limit_inflight();
         replica.reset_election_timeout();
@@ -292,8 +276,7 @@ impl Replica {
         let committed = raft.raft_log.committed;
         for peer in self.members.replicas().filter(|peer| *peer != raft.id) {
             let matched = self.matched_index(peer);
-            let is_careless = self.bugs.tells_unmatched.is_on();
-            let commit = if is_careless { committed } else { matched.min(committed) };
+            let commit = matched.min(committed);
             let told = self.sent_commits.entry(peer).or_default();
             if *told < commit {
                 *told = commit;
@@ -373,10 +356,10 @@ impl Replica {
             effects.push(Effect::Store(self.prepare_write(ticket, vote, entries)));
         }
         if !held.is_empty() {
-            self.hold_until_durable(ticket, held, effects);
+            self.held.push_back((ticket, held));
         }
         let committed = ready.take_committed_entries();
-        if self.bugs.commits_tail.is_on() && self.unstored.is_empty() {
+        if self.commits_tail.is_on() && self.unstored.is_empty() {
             effects.push(Effect::Commit(self.node.raft.raft_log.persisted));
         }
         self.node.advance_append_async(ready);
@@ -434,18 +417,9 @@ impl Replica {
         }
     }
 
-    fn hold_until_durable(&mut self, ticket: u64, held: Vec<Message>, effects: &mut Vec<Effect>) {
-        if self.bugs.acks_early.is_on() {
-            effects.extend(held.into_iter().map(Effect::Send));
-        } else {
-            self.held.push_back((ticket, held));
-        }
-    }
-
     /// Reports durable writes to the `raft` crate, and sends the messages that waited for them.
     fn report_durable(&mut self, effects: &mut Vec<Effect>) {
         let durable = match self.unstored.front() {
-            Some(_) if self.bugs.counts_early.is_on() => self.last_ready,
             Some((first, _)) => first - 1,
             None => self.last_ready,
         };
@@ -522,8 +496,7 @@ impl Replica {
     }
 
     fn maybe_start_appends(&mut self, effects: &mut Vec<Effect>) {
-        let is_applied = self.is_log_applied() || self.bugs.plans_early.is_on();
-        if self.planning.is_none() && self.is_leading() && is_applied {
+        if self.planning.is_none() && self.is_leading() && self.is_log_applied() {
             self.planning = Some(self.node.raft.term);
             effects.push(Effect::Lead(self.node.raft.term));
         }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sierradb::replica::LogStart;
-use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant, mutant_flag, site};
+use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant_flag, site};
 use tokio::sync::oneshot;
 
 use super::fetches::{FetchQueue, FetchResult};
@@ -30,9 +30,7 @@ use super::{ReplicaHandle, Status, WritePermit};
 use crate::base::knobs::{FETCH_BYTES, LARGE_ROUND_ENTRIES};
 use crate::base::limits::{BLOCKED_TICKS, FEW_ENTRIES, SLOW_DISK_TICKS, STUCK_TICKS, TICK};
 use crate::base::{node_index, node_of};
-use crate::replica::{
-    DeferredAppends, DeliberateBugs, Effect, Input, Leadership, Replica, is_vote,
-};
+use crate::replica::{DeferredAppends, Effect, Input, Leadership, Replica, is_vote};
 
 /// Copying to learners is throttled by a pause after each disk read. The read's own duration counts toward that pause,
 /// up to this many nanoseconds.
@@ -119,16 +117,8 @@ impl Driver {
         let members = handle.members();
         let (applied, is_voter) = (start.committed, members.voters.contains(&handle.id));
         let mut replica = Replica::new(start, members, u64::from(group), seed, nonce);
-        replica.bugs = DeliberateBugs {
-            acks_early: mutant_flag!(io, follower_acks_early),
-            counts_early: mutant_flag!(io, leader_counts_early),
-            plans_early: mutant_flag!(io, leader_plans_early),
-            commits_tail: mutant_flag!(io, commit_from_tail),
-            tells_unmatched: mutant_flag!(io, commit_told_unmatched),
-            leads_removed: mutant_flag!(io, removed_leader_stays),
-        };
-        let mut reads = ReadIndexQueue::default();
-        reads.answers_early = mutant_flag!(io, read_before_applied);
+        replica.commits_tail = mutant_flag!(io, commit_from_tail);
+
         Self {
             pacer: BatchPacer::new(io.clock().now(), io.knob(site!("replica.few"), FEW_ENTRIES, 0)),
             turn,
@@ -136,7 +126,7 @@ impl Driver {
             outbox: Outbox::new(link, group),
             handle,
             replica,
-            reads,
+            reads: ReadIndexQueue::default(),
             effects: Vec::new(),
             stored: 0,
             submitted: 0,
@@ -254,7 +244,7 @@ impl Driver {
     fn drop_erased(&mut self, event: Event) -> Event {
         let (log, before) = (&self.handle.log, self.redaction_rounds);
         self.redaction_rounds = log.redaction_rounds();
-        if self.redaction_rounds != before && !mutant!(self.io, raft_keeps_erased) {
+        if self.redaction_rounds != before {
             self.replica.drop_applied();
             self.is_fetch_stale = true;
         }
@@ -324,8 +314,7 @@ impl Driver {
             short.contains(&self.handle.id) && successor.is_some_and(|it| short.contains(&it));
         let has_room = self.handle.log.takes_appends() || are_all_short;
         let is_fit = !is_stuck && !self.disk.is_unreadable && has_room;
-        let Some(next) = successor.filter(|_| !is_fit && !mutant!(self.io, unfit_leader_stays))
-        else {
+        let Some(next) = successor.filter(|_| !is_fit) else {
             (self.disk.unfit_ticks, self.disk.is_unreadable) = (0, false);
             return;
         };

@@ -6,7 +6,6 @@ mod recompute;
 
 use std::collections::VecDeque;
 
-use sierradb_io::MutantFlag;
 use tokio::sync::oneshot;
 
 use crate::base::knobs::READ_INDEX_REQUESTS;
@@ -39,8 +38,6 @@ pub(crate) struct ReadIndexQueue {
     awaiting_apply: Vec<AwaitingApply>,
     /// The highest read index received. Later requests never get a lower one.
     committed: u64,
-    /// Deliberate bug: readers are woken before their read index is applied.
-    pub(crate) answers_early: MutantFlag,
 }
 
 impl ReadIndexQueue {
@@ -118,8 +115,7 @@ impl ReadIndexQueue {
 
     /// Wakes the readers whose read index is at most the applied `index`.
     pub(crate) fn wake_applied(&mut self, index: u64) {
-        let is_early = self.answers_early.is_on();
-        for it in self.awaiting_apply.extract_if(.., |it| it.index <= index || is_early) {
+        for it in self.awaiting_apply.extract_if(.., |it| it.index <= index) {
             // Ignore send errors, because the reader may have been cancelled.
             it.readers.into_iter().for_each(|reader| reader.sender.send(()).unwrap_or_default());
         }

@@ -14,7 +14,7 @@ pub(crate) mod zone;
 mod zone_placement;
 
 pub use key_rule::with_key_rule;
-pub(crate) use move_plan::{Decision, DeliberateBugs, MovePlanner, Step, next_membership};
+pub(crate) use move_plan::{Decision, MovePlanner, Step, next_membership};
 pub(crate) use name::Names;
 pub use name::{InvalidNodeName, NodeName};
 pub use node_table::{ClusterSpec, NodeState, TableError};

@@ -24,7 +24,7 @@ mod recompute;
 use std::cmp::Reverse;
 
 use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
-use sierradb_io::{MutantFlag, NodeId};
+use sierradb_io::NodeId;
 
 use super::Zones;
 use crate::base::{node_of, replica_id};
@@ -45,18 +45,6 @@ pub(crate) struct MovePlanner<'a> {
     /// Nodes that can be given a replica now.
     pub(crate) reachable: &'a [NodeId],
     pub(crate) zones: Option<&'a Zones>,
-    pub(crate) bugs: DeliberateBugs,
-}
-
-/// Deliberate bugs in the membership planning, for mutation testing. All are off without the Cargo feature `mutants`.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct DeliberateBugs {
-    /// Promotes a single learner at once, which leaves two voters.
-    pub(crate) leaves_two_voters: MutantFlag,
-    /// Removes a healthy voter before its successor is promoted.
-    pub(crate) removes_first: MutantFlag,
-    /// Gives a new replica the id of its node's initial replica.
-    pub(crate) reuses_ids: MutantFlag,
 }
 
 /// One step of moving a bucket's replicas: a membership change, or a leadership transfer that precedes a membership
@@ -219,11 +207,8 @@ impl MovePlanner<'_> {
 
     fn surplus_voter(&self) -> Option<Step> {
         let voters = &self.members.voters;
-        let is_early = self.bugs.removes_first.is_on()
-            && voters.len() >= self.voter_count.max(2)
-            && self.caught_up_learners().next().is_some();
         let is_surplus = voters.len() > self.voter_count;
-        let id = self.next_to_leave().filter(|_| is_surplus || is_early);
+        let id = self.next_to_leave().filter(|_| is_surplus);
         let id = id.or_else(|| self.surplus_follower().filter(|_| is_surplus))?;
         if id != self.own {
             return Some(Step::Remove(id));
@@ -237,8 +222,7 @@ impl MovePlanner<'_> {
     fn surplus_follower(&self) -> Option<u64> {
         let voters = &self.members.voters;
         let is_at_rest =
-            voters.iter().all(|id| self.should_keep(*id) && self.caught_up.contains(id))
-                && !self.bugs.leaves_two_voters.is_on();
+            voters.iter().all(|id| self.should_keep(*id) && self.caught_up.contains(id));
         voters.iter().copied().rfind(|id| *id != self.own).filter(|_| is_at_rest)
     }
 
@@ -269,15 +253,12 @@ impl MovePlanner<'_> {
         let wanted = self.voter_count.saturating_sub(voters.len());
         let needed = if voters.len() % 2 == 1 && self.voter_count % 2 == 1 { 2 } else { 1 };
         let is_growth = wanted > 0 && ready.len() >= needed;
-        let is_due = is_successor || is_growth || self.bugs.leaves_two_voters.is_on();
+        let is_due = is_successor || is_growth;
         ready.first().copied().filter(|_| is_due)
     }
 
     fn add_learner_step(&self, node: NodeId) -> Option<Step> {
-        let first = replica_id(0, node);
-        let is_reused =
-            self.bugs.reuses_ids.is_on() && self.members.replicas().all(|it| it != first);
-        let id = if is_reused { first } else { replica_id(self.members.number + 1, node) };
+        let id = replica_id(self.members.number + 1, node);
         (self.members.replicas().count() < MAX_CHANGED_MEMBERS).then_some(Step::AddLearner(id))
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use sierradb_io::{Io, Mono, MutantFlag, mutant_flag};
+use sierradb_io::Mono;
 use sierradb_protocol::PartitionId;
 
 use self::disk_space::SpacePolicy;
@@ -89,38 +89,6 @@ pub(crate) struct Admission {
     begun_index: u64,
     waiting: VecDeque<WaitingAppend>,
     held: BTreeMap<u64, Vec<HeldReply>>,
-    pub(crate) bugs: Bugs,
-}
-
-/// Switches for deliberate bugs in append admission, which the simulator must detect.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    /// A rejection is sent before the entry that it depends on is committed.
-    rejects_early: MutantFlag,
-    /// An append with an unknown outcome is reported as rejected.
-    hides_unknown: MutantFlag,
-    /// A retry of an in-flight append is not recognized.
-    misses_retry: MutantFlag,
-    /// A deposed leader acknowledges its uncommitted entries.
-    acks_deposed: MutantFlag,
-    /// An append is accepted even if its sender expected a different leader term.
-    ignores_term: MutantFlag,
-    /// While the disk is full, even the internal log records that would free space, such as retention rules, are
-    /// rejected.
-    refuses_notes: MutantFlag,
-}
-
-impl Bugs {
-    pub(crate) fn from_io(io: &Io) -> Self {
-        Self {
-            rejects_early: mutant_flag!(io, wrongver_from_tail),
-            hides_unknown: mutant_flag!(io, unknown_as_refused),
-            misses_retry: mutant_flag!(io, retry_in_flight_refused),
-            acks_deposed: mutant_flag!(io, deposed_leader_acks),
-            ignores_term: mutant_flag!(io, old_term_accepted),
-            refuses_notes: mutant_flag!(io, full_disk_refuses_rules),
-        }
-    }
 }
 
 /// Whether this node is the bucket's leader, and so may plan its appends.
@@ -167,7 +135,6 @@ impl Admission {
             begun_index: 0,
             waiting: VecDeque::new(),
             held: BTreeMap::new(),
-            bugs: Bugs::default(),
         }
     }
 
@@ -238,9 +205,7 @@ impl Admission {
                     Err(BeingIndexed) => self.enqueue(job, None, view),
                 }
             }
-            Err(PlanOutcome::Held { error, .. }) if self.bugs.rejects_early.is_on() => {
-                (PendingAppend::ready(Err(error)), Wakeups::default())
-            }
+
             Err(PlanOutcome::Held { index, error }) => {
                 (self.defer_reply(index, Err(error), job.begun), Wakeups::default())
             }
@@ -283,11 +248,9 @@ impl Admission {
         index: u64,
     ) -> Result<AppendReply, BeingIndexed> {
         let Some(planned) = self.in_flight_entry(index) else { return Err(BeingIndexed) };
-        let (entry, bugs) = (planned.to_log_entry(), self.planner.bugs.identity);
-        let same = idempotency::compare_in_flight(transaction, &entry, index, bugs);
-        if let Ok(RetryMatch::Same(result)) = same
-            && !self.bugs.misses_retry.is_on()
-        {
+        let entry = planned.to_log_entry();
+        let same = idempotency::compare_in_flight(transaction, &entry, index);
+        if let Ok(RetryMatch::Same(result)) = same {
             return Ok(Ok(result));
         }
         let ids = transaction.events.iter().map(|draft| draft.event_id);

@@ -11,7 +11,6 @@
 //!   cannot be told from a new write, which must not get a receipt.
 //! - A timestamp is compared only if the retry supplies one. The original must then have supplied the same one.
 
-use sierradb_io::MutantFlag;
 use sierradb_protocol::PartitionId;
 use smallvec::SmallVec;
 
@@ -28,17 +27,6 @@ pub(crate) enum RetryMatch {
     Different,
 }
 
-/// Switches for deliberate bugs in retry detection, which the simulator must detect.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    /// Differences in metadata are ignored.
-    pub(crate) ignores_metadata: MutantFlag,
-    /// A difference in the number of events is ignored.
-    pub(crate) ignores_rest: MutantFlag,
-    /// A retry of a salted transaction is not recognized.
-    pub(crate) compares_salt: MutantFlag,
-}
-
 /// Compares `transaction` with the stored `frame`.
 ///
 /// # Errors
@@ -46,11 +34,10 @@ pub(crate) struct Bugs {
 pub(crate) fn compare_stored(
     transaction: &Transaction,
     frame: &Frame,
-    bugs: Bugs,
 ) -> Result<RetryMatch, EventError> {
     let (partition_key, stored) = decode_events(frame)?;
     let has_as_many = usize::from(frame.header.event_count) == transaction.events.len();
-    if partition_key != transaction.partition_key || !(has_as_many || bugs.ignores_rest.is_on()) {
+    if partition_key != transaction.partition_key || !has_as_many {
         return Ok(RetryMatch::Different);
     }
     let mut events = SmallVec::with_capacity(transaction.events.len());
@@ -59,14 +46,13 @@ pub(crate) fn compare_stored(
         let stored_time =
             (!event.flags.contains(EventFlags::TIMESTAMP_ASSIGNED)).then_some(event.timestamp_ns);
         let has_same_content = event.payload == draft.payload
-            && (event.metadata == draft.metadata || bugs.ignores_metadata.is_on())
+            && event.metadata == draft.metadata
             && event.extensions == draft.extensions;
         let same = event.event_id == draft.event_id
             && event.stream_id == draft.stream_id.as_bytes()
             && event.name == draft.event_name.as_bytes()
             && !event.flags.contains(EventFlags::REDACTED)
             && has_same_content
-            && !(bugs.compares_salt.is_on() && event.salt.is_some())
             && is_same_timestamp(draft, stored_time);
         if !same {
             return Ok(RetryMatch::Different);
@@ -96,7 +82,6 @@ pub(crate) fn compare_in_flight(
     transaction: &Transaction,
     entry: &LogEntry,
     index: u64,
-    bugs: Bugs,
 ) -> Result<RetryMatch, EventError> {
     let header = FrameHeader {
         header_crc: 0,
@@ -112,7 +97,7 @@ pub(crate) fn compare_in_flight(
         mask: 0,
         kind: entry.fields.kind,
     };
-    compare_stored(transaction, &Frame { header, offset: 0, body: entry.body.clone() }, bugs)
+    compare_stored(transaction, &Frame { header, offset: 0, body: entry.body.clone() })
 }
 
 /// Whether a retry's timestamp matches. An omitted timestamp always does. A supplied one must equal the timestamp that

@@ -24,7 +24,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sierradb_io::MutantFlag;
 use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 use smallvec::SmallVec;
 use uuid::Uuid;
@@ -164,15 +163,6 @@ pub(crate) struct Planner {
     /// Whether other nodes can commit an entry, and serve it, while it is still in flight here.
     is_replicated: bool,
     pub(crate) salts: Option<SaltGenerator>,
-    pub(crate) bugs: Bugs,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    pub(crate) identity: idempotency::Bugs,
-    pub(crate) conditions: conditions::Bugs,
-    /// Eviction from the overlay also removes the heads of in-flight entries.
-    pub(crate) evicts_in_flight: MutantFlag,
 }
 
 /// Where the committed log of a bucket ends.
@@ -225,7 +215,6 @@ impl Planner {
             generated_in_flight: VecDeque::new(),
             is_replicated: false,
             salts: None,
-            bugs: Bugs::default(),
         }
     }
 
@@ -276,9 +265,6 @@ impl Planner {
         // Discard the disk read results if a segment that they do not cover has been sealed since.
         let facts = facts.filter(|facts| facts.through_segment >= view.last_sealed());
         let mut attempt = PlanAttempt { transaction, partition, facts, view, need: None };
-        if self.bugs.conditions.checks_repeats.is_on() {
-            self.check_conditions(&mut attempt)?;
-        }
         self.check_duplicates(&mut attempt)?;
         // Conditions must not be checked until it is known whether this is a retry.
         if attempt.need.is_some() {
@@ -391,20 +377,18 @@ impl Planner {
         event_id: Uuid,
         frame: &Frame,
     ) -> PlanOutcome {
-        PlanOutcome::Reply(
-            match idempotency::compare_stored(transaction, frame, self.bugs.identity) {
-                Ok(RetryMatch::Same(result)) => Ok(result),
-                Ok(RetryMatch::Different) => {
-                    Err(AppendError::Duplicate { event_id, partition_id: frame.header.partition })
-                }
-                Err(cause) => Err(AppendError::Read(ReadError::Damaged {
-                    bucket_id: self.bucket_id,
-                    segment: 0,
-                    offset: frame.offset,
-                    cause: cause.to_string(),
-                })),
-            },
-        )
+        PlanOutcome::Reply(match idempotency::compare_stored(transaction, frame) {
+            Ok(RetryMatch::Same(result)) => Ok(result),
+            Ok(RetryMatch::Different) => {
+                Err(AppendError::Duplicate { event_id, partition_id: frame.header.partition })
+            }
+            Err(cause) => Err(AppendError::Read(ReadError::Damaged {
+                bucket_id: self.bucket_id,
+                segment: 0,
+                offset: frame.offset,
+                cause: cause.to_string(),
+            })),
+        })
     }
 
     /// Checks each event's partition key and expected version, in order, and assigns its stream version. Unless a disk
@@ -530,8 +514,7 @@ impl Planner {
                 self.overlay.release_id(planned.fields.partition, event_id);
             }
         }
-        let is_open_too = self.bugs.evicts_in_flight.is_on();
-        self.overlay.evict_committed(if is_open_too { u64::MAX } else { self.committed_index });
+        self.overlay.evict_committed(self.committed_index);
     }
 
     pub(crate) fn committed_index(&self) -> u64 {

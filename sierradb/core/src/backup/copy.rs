@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, Io, Mono, OpenOptions, mutant};
+use sierradb_io::{DiskError, File, Io, Mono, OpenOptions};
 
 use super::catalog::UnappliedStart;
 use super::error::BackupError;
@@ -117,7 +117,7 @@ pub(super) struct LogWriter<'a> {
     io: &'a Io,
     dir: PathBuf,
     /// The output, once the log has a segment.
-    sink: Option<SegmentSink<'a>>,
+    sink: Option<SegmentSink>,
     /// Where the log ends. After an error the files may lack the last frames.
     pub(super) log: CopyEnd,
     /// The format and features needed to read the copied frames.
@@ -144,12 +144,7 @@ pub(super) struct LogWriter<'a> {
 
 impl<'a> LogWriter<'a> {
     /// Creates a writer that appends to `sink` at the position `log`. `dir` is the directory of the bucket.
-    pub(super) fn new(
-        io: &'a Io,
-        dir: PathBuf,
-        sink: Option<SegmentSink<'a>>,
-        log: CopyEnd,
-    ) -> Self {
+    pub(super) fn new(io: &'a Io, dir: PathBuf, sink: Option<SegmentSink>, log: CopyEnd) -> Self {
         Self {
             io,
             dir,
@@ -185,7 +180,7 @@ impl<'a> LogWriter<'a> {
             // have filled and compacted it.
             let file = open_expanded(io, &writer.dir, last).await?;
             file.set_len(log.position().offset).await?;
-            writer.sink = Some(SegmentSink::File(FileWriter { io, file, unsynced_bytes: 0 }));
+            writer.sink = Some(SegmentSink::File(FileWriter { file, unsynced_bytes: 0 }));
         }
         Ok(writer)
     }
@@ -290,15 +285,15 @@ impl<'a> LogWriter<'a> {
     }
 }
 
-pub(super) enum SegmentSink<'a> {
-    File(FileWriter<'a>),
+pub(super) enum SegmentSink {
+    File(FileWriter),
     Pieces(PieceWriter),
 }
 
-impl<'a> SegmentSink<'a> {
+impl SegmentSink {
     /// Creates a segment file at `path`, which must not exist yet.
     pub(super) async fn create_file(
-        io: &'a Io,
+        io: &Io,
         path: &Path,
         header: SegmentHeader,
     ) -> Result<Self, DiskError> {
@@ -317,17 +312,16 @@ impl<'a> SegmentSink<'a> {
 }
 
 /// Writes one file, and syncs it after every [`BACKUP_SYNC_BYTES`].
-pub(super) struct FileWriter<'a> {
-    io: &'a Io,
+pub(super) struct FileWriter {
     file: Arc<dyn File>,
     unsynced_bytes: u64,
 }
 
-impl<'a> FileWriter<'a> {
+impl FileWriter {
     /// Creates the file at `path`, which must not exist yet.
-    pub(super) async fn create(io: &'a Io, path: &Path) -> Result<Self, DiskError> {
+    pub(super) async fn create(io: &Io, path: &Path) -> Result<Self, DiskError> {
         let file = io.disk().open(path, OpenOptions::CREATE_NEW).await?;
-        Ok(Self { io, file, unsynced_bytes: 0 })
+        Ok(Self { file, unsynced_bytes: 0 })
     }
 
     pub(super) async fn write(&mut self, bytes: Bytes, offset: u64) -> Result<(), DiskError> {
@@ -338,7 +332,7 @@ impl<'a> FileWriter<'a> {
 
     pub(super) async fn sync(&mut self) -> Result<(), DiskError> {
         self.unsynced_bytes = 0;
-        if mutant!(self.io, copy_not_synced) { Ok(()) } else { self.file.sync_data().await }
+        self.file.sync_data().await
     }
 }
 

@@ -9,7 +9,7 @@
 //! - It counts as unapplied until all its targets are durably redacted. Until then, a restore applies it.
 //! - A corrupt segment can still hold readable content. It is fetched again, or the run fails.
 
-use sierradb_io::{File, mutant};
+use sierradb_io::File;
 
 use super::catalog::UnappliedStart;
 use super::copy::Requirements;
@@ -162,7 +162,7 @@ impl<O: Origin> BackupRun<'_, O> {
         let mut had_content = false;
         let (mut left, last) = (targets.len(), log.end.last_segment());
         for number in (1..=last).rev() {
-            if left == 0 || (number < last && mutant!(self.io, mirror_skips_old_segments)) {
+            if left == 0 {
                 break;
             }
             let known = self.while_following(SequenceRanges::load(log, number)).await?;

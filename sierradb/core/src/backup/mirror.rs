@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{Io, mutant};
+use sierradb_io::Io;
 
 use super::catalog::Catalog;
 use super::copy::CopyEnd;
@@ -46,10 +46,8 @@ impl<'a> Mirror<'a> {
         let end = self.catalog.resume_point(bucket_id).unwrap_or(log);
         let log = LogFiles::new(self.io, self.dir, self.objects.clone(), end);
         match self.catalog.first_unapplied(bucket_id) {
-            Some(first) if !mutant!(self.io, restore_ignores_tombstones) => {
-                Tombstones::collect_readable(&log, first).await
-            }
-            Some(_) | None => Ok(Tombstones::default()),
+            Some(first) => Tombstones::collect_readable(&log, first).await,
+            None => Ok(Tombstones::default()),
         }
     }
 

@@ -9,7 +9,6 @@
 
 use std::collections::VecDeque;
 
-use sierradb_io::mutant;
 use sierradb_protocol::{PartitionId, Position};
 
 use super::copy::CopyEnd;
@@ -223,10 +222,7 @@ pub(super) async fn find_point(
         prefixes.iter().any(|it| it.is_incomplete).then_some(PointError::SharedTime)
     };
     for (scan, prefix) in scans.iter_mut().zip(&prefixes) {
-        if refusal.is_none()
-            && prefix.trims.trimmed_later() > 0
-            && !mutant!(scan.reader.log.io, point_lacks_content)
-        {
+        if refusal.is_none() && prefix.trims.trimmed_later() > 0 {
             scan.read_rest().await?;
             let is_dropped = scan.times.content_from > Some(limit) || scan.times.is_cut_off;
             refusal = is_dropped.then_some(PointError::ContentDropped);

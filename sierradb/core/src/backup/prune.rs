@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 
 use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
@@ -56,15 +56,11 @@ impl<O: Origin> BackupRun<'_, O> {
     /// Removes the snapshots that no moment of the time `keep` before `now` needs, and frees their space.
     pub(super) async fn prune(&mut self, now: &Moment, keep: Duration) -> Result<(), BackupError> {
         let snapshots = self.catalog.remove_expired(self.window_start_ms(now, keep));
-        if !mutant!(self.io, pruned_before_catalog) {
-            self.save_with_spare().await?;
-        }
+        self.save_with_spare().await?;
         if snapshots > 0 {
             (self.on_report)(Report::SnapshotsRemoved { snapshots });
         }
-        let oldest = if mutant!(self.io, pruned_to_newest_snapshot) {
-            self.catalog.snapshots().next_back()
-        } else if self.disk.has_skipped_sync() {
+        let oldest = if self.disk.has_skipped_sync() {
             self.oldest_at_start.clone() // a power loss may bring back the earlier catalog
         } else {
             self.catalog.snapshots().next()

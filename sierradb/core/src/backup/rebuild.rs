@@ -54,7 +54,7 @@ impl RebuiltSegment {
         start: ActiveSegment,
         goal: Option<ExpectedEnd>,
         guide: PreferredSource,
-        sink: &mut SegmentSink<'_>,
+        sink: &mut SegmentSink,
     ) -> Result<Self, BackupError> {
         let (needs, waste) = Default::default();
         let mut rebuilt =

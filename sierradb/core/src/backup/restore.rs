@@ -248,9 +248,6 @@ async fn build_database(
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let mut manifest = Manifest::create(io, sizes);
-    if mutant!(io, history_kept) {
-        manifest.incarnation = moment.database;
-    }
     let staging = StagingDir::begin(io, target, &manifest).await?;
     let dir = staging.dir.as_path();
     let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
@@ -354,9 +351,7 @@ async fn build_database(
     if compresses {
         features = features.union(Feature::Compression.into()); // corruption may have hidden its note
     }
-    if !mutant!(io, restore_loses_flag) {
-        manifest.requires = features;
-    }
+    manifest.requires = features;
     let missing_events = expected_events.saturating_sub(events?.iter().sum());
     if missing_events > 0 && !options.accept_holes {
         let cause = format!("{missing_events} events were copied but cannot be read back");

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use sierradb_io::{DirLock, Io, Mono, mutant, site};
+use sierradb_io::{DirLock, Io, Mono, site};
 
 use super::catalog::Catalog;
 use super::copy::{CopyEnd, LogWriter, Pace, Requirements, SegmentSink, ThrottledOrigin};
@@ -380,9 +380,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         while copy.writer.log.events < events {
             let (writer, place) = (copy.writer.log, copy.writer.log.position());
             let frames = self.origin.frames(place).await?;
-            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it))
-                && !mutant!(self.io, followed_past_closed_time)
-            {
+            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it)) {
                 events = events.min(closed);
             }
             if events == writer.events {
@@ -407,7 +405,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
                 ranges.store(&self.log_files(writer.log), place.segment, end).await?;
             }
             (self.on_report)(Report::Copying(*progress));
-            if self.is_save_due() && !mutant!(self.io, resume_point_not_saved) {
+            if self.is_save_due() {
                 self.sync_copy(copy).await?;
                 self.save_catalog().await?;
             }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 
 use super::copy::{CopyEnd, SegmentSink, to_u64};
 use super::error::BackupError;
@@ -56,8 +56,7 @@ impl<O: Origin> BackupRun<'_, O> {
                     }
                     None => false,
                 };
-                let has_right_length = has_right_length
-                    || (len.is_some() && mutant!(self.io, mirror_lengths_not_compared));
+
                 if !has_right_length || listing.marked.contains(&number) {
                     let len = *len.unwrap_or(&0);
                     jobs.push(VerifyJob { log, number, len });
@@ -222,9 +221,7 @@ impl<O: Origin> BackupRun<'_, O> {
                 self.save_catalog().await?;
             }
             SegmentSink::File(mut file) => {
-                if !mutant!(io, mirror_repair_not_synced) {
-                    file.sync().await?;
-                }
+                file.sync().await?;
                 io.disk().rename(&temporary, &files.path(number)).await?;
                 io.disk().sync_dir(&files.dir).await?;
             }

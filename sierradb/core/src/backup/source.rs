@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{File, mutant};
+use sierradb_io::File;
 use sierradb_protocol::PartitionId;
 
 use super::error::BackupError;
@@ -14,7 +14,7 @@ use crate::bucket::state::Bucket;
 use crate::cache::cached_file::read;
 use crate::index::lookup::Segments;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
-use crate::segment::frame::{self, Bugs, FrameError, FrameHeader};
+use crate::segment::frame::{self, FrameError, FrameHeader};
 use crate::store::database::Database;
 
 /// Backs up a standalone database. A cluster is backed up through one of its nodes instead.
@@ -22,14 +22,6 @@ impl Origin for Database {
     async fn moment(&mut self) -> Result<Moment, BackupError> {
         let buckets = (0..self.bucket_count()).map(|bucket_id| self.open_bucket(bucket_id));
         let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
-        if mutant!(self.store.io, ends_read_one_by_one) {
-            let mut events = Vec::new();
-            for bucket in &buckets {
-                events.push(self.count_events(bucket.id)?);
-                self.store.io.sleep(std::time::Duration::from_millis(20)).await;
-            }
-            return Ok(self.moment_of(events));
-        }
         // Lock the segments of all buckets at once for a consistent count: events become visible under these locks
         // before they are acknowledged. No other code locks two buckets, so this cannot deadlock.
         let locked: Vec<_> = buckets.iter().map(|bucket| bucket.segment_set.read()).collect();
@@ -115,10 +107,8 @@ impl Database {
             return Err(bucket.segment_set.corruption_error(corruption));
         }
         let feed = &self.store.feed;
-        let skips_notes = mutant!(self.store.io, moment_without_notes);
         let partitions = feed.partitions_of(bucket.id, self.bucket_count());
-        let counted = partitions.filter(|it| !skips_notes || it.get() < self.partition_count());
-        Ok(counted.map(|it| feed.watermark(it)).sum())
+        Ok(partitions.map(|it| feed.watermark(it)).sum())
     }
 }
 
@@ -187,7 +177,7 @@ async fn read_with_budget<F: Future>(
 pub(super) fn verified_header(bytes: &Bytes, at: usize) -> Result<FrameHeader, FrameError> {
     let bytes = bytes.get(at..).unwrap_or_default();
     let header = frame::decode_header(bytes)?;
-    frame::checked_body(&header, bytes, Bugs::default())?;
+    frame::checked_body(&header, bytes)?;
     Ok(header)
 }
 

@@ -10,7 +10,7 @@ mod notes;
 
 use std::path::Path;
 
-use sierradb_io::{Io, mutant};
+use sierradb_io::Io;
 
 use self::bucket_log::SplitLog;
 use super::copy::{CopyEnd, Requirements};
@@ -220,7 +220,7 @@ impl<'a, 'b> SplitWriter<'a, 'b> {
         }
         let is_same = trimmed == old.collect_events(|it| it.trimmed.clone())
             && undoable == old.collect_events(|it| it.undoable.clone());
-        if is_same || mutant!(self.io, split_keeps_elapsed_in_one_bucket) {
+        if is_same {
             return Ok(());
         }
         Err(self.unsupported_error("trims whose grace periods would change"))

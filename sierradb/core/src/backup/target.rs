@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use sierradb_io::{
-    DirLock, Disk, DiskError, DiskFut, Entry, EntryKind, File, Io, OpenOptions, Space, mutant,
+    DirLock, Disk, DiskError, DiskFut, Entry, EntryKind, File, Io, OpenOptions, Space,
 };
 
 use super::error::BackupError;
@@ -47,10 +47,7 @@ impl Disk for TargetDisk {
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> DiskFut<'a, ()> {
         Box::pin(async move {
             match self.io.disk().sync_dir(dir).await {
-                Err(error)
-                    if error.cannot_sync_directories()
-                        && !mutant!(self.io, directory_sync_required) =>
-                {
+                Err(error) if error.cannot_sync_directories() => {
                     self.has_skipped_sync.store(true, Ordering::Relaxed);
                     Ok(())
                 }
@@ -120,8 +117,8 @@ pub(super) async fn require_empty(
     dir: &Path,
     allowed: &[&str],
 ) -> Result<(), BackupError> {
-    let is_foreign = |name: &str| is_system_entry(name) && !mutant!(io, foreign_names_refused);
-    let is_harmless = |name: &str| name == LOCK_NAME || allowed.contains(&name) || is_foreign(name);
+    let is_harmless =
+        |name: &str| name == LOCK_NAME || allowed.contains(&name) || is_system_entry(name);
     match list_dir(io, dir).await?.into_iter().find(|entry| !is_harmless(&entry.name)) {
         Some(entry) => Err(BackupError::NotEmpty { dir: dir.to_owned(), name: entry.name }),
         None => Ok(()),

@@ -144,12 +144,8 @@ impl Bucket {
                 version: event.version,
                 key_hash: None,
             });
-            let wrong_terms = if mutant!(self.io, key_not_indexed) {
-                Some(IndexTerms { key: None, ..planned.terms.clone() })
-            } else {
-                mutant!(self.io, timestamp_not_indexed)
-                    .then(|| IndexTerms { newest_ns: 0, ..planned.terms.clone() })
-            };
+            let wrong_terms = mutant!(self.io, timestamp_not_indexed)
+                .then(|| IndexTerms { newest_ns: 0, ..planned.terms.clone() });
             active.push(at, events, wrong_terms.as_ref().unwrap_or(&planned.terms));
             let is_half = mutant!(self.io, half_transaction) && entry.event_count > 1;
             let next_sequence = entry.first_sequence + u64::from(entry.event_count);

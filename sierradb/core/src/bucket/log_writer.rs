@@ -122,7 +122,7 @@ impl LogWriter {
     ) -> Result<Bytes, WriteFailure> {
         loop {
             let missing_bytes = self.log.space.missing_bytes(end_offset).await;
-            if missing_bytes > 0 && !mutant!(self.bucket.io, log_uses_reserve) {
+            if missing_bytes > 0 {
                 Box::pin(self.wait_for_space(missing_bytes, last_index)).await?;
             }
             match self.log.space.preallocate_to(end_offset).await {

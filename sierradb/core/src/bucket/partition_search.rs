@@ -55,7 +55,7 @@ impl Bucket {
         };
         let search =
             Search::for_conditions(needs.values().map(|it| (it.selector.clone(), it.start)));
-        let search = earliest.key.clone().into_iter().fold(search, Search::with_key);
+        let search = search.with_key(earliest.key.clone());
         let work = self.io.knob(site!("search.condition_work"), CONDITION_WORK, 16);
         let range = ReadRange::from(earliest.start, 1);
         // A trim does not undo an event, so it must not free a unique name.

@@ -15,7 +15,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, Shutdown, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, Shutdown, site};
 
 use super::index_entries::{CollectedEntries, EntryCollector, LiveIndexHandle};
 use super::state::Bucket;
@@ -230,9 +230,7 @@ pub(crate) async fn seal_next(
         DiskOp::Open => SealError::Disk(error), // the file was closed while idle, and is unchanged
         _ => SealError::Cut(error),
     })?;
-    if !mutant!(io, seal_before_sync) {
-        raw.sync_data().await.map_err(SealError::Cut)?;
-    }
+    raw.sync_data().await.map_err(SealError::Cut)?;
     let hash_seed = bucket.segment_set.hash_seed();
     let memory = Some(LiveIndexHandle { segment_set: &bucket.segment_set, segment: file.number });
     let (raw, used_len) = (raw.clone(), Some(used_len));
@@ -249,8 +247,8 @@ pub(crate) async fn seal_next(
         // retrying a failed read are left to the filter maintenance task.
         source.set_filter(keys, source.index.read_filter(keys).await.ok());
     }
-    let refreshed = if mutant!(io, head_not_refreshed) { &[] } else { pages.as_slice() };
-    bucket.segment_set.refresh_heads(file.number, refreshed);
+
+    bucket.segment_set.refresh_heads(file.number, &pages);
     publish_index(bucket, &file, source);
     io.mark(site!("segment.sealed"));
     let checkpoint = dir.join(SegmentFile::Checkpoint.name(file.number));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use sierradb_io::{DirLock, DiskError, DurableWrite, Io, Task, TaskName, mutant, site};
+use sierradb_io::{DirLock, DiskError, DurableWrite, Io, Task, TaskName, site};
 use tokio::sync::oneshot;
 
 use super::apply::AppliedBatch;
@@ -295,9 +295,6 @@ impl DurableWrite for PlannedWrite {
     fn make(&mut self) -> Vec<Bytes> {
         let mut made = self.batch.take().expect("a batch is finalized once").finalize();
         let buffers = std::mem::take(&mut made.buffers);
-        if mutant!(self.bucket.io, index_before_data) {
-            self.applied = self.bucket.apply(&made.written);
-        }
         self.finalized = Some(made);
         buffers
     }

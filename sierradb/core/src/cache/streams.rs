@@ -46,19 +46,6 @@ pub(super) struct Shard {
     hits: u64,
 }
 
-/// Switches for bugs that the simulator injects into the stream cache, to test that its checks detect them.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    /// Injected bug: streams with the same id share cache entries across partitions.
-    ignores_partition: MutantFlag,
-    /// Injected bug: a commit extends a cache entry even if that leaves a gap in its versions.
-    extends_over_gap: MutantFlag,
-    /// Injected bug: the end of a cache entry is mistaken for the end of the stream.
-    pub(crate) knows_head: MutantFlag,
-    /// Injected bug: cached events are served although they are erased.
-    pub(crate) serves_erased: MutantFlag,
-}
-
 /// Caches the events of recently read streams. It holds nothing until it is given a [budget](Self::set_max_bytes).
 pub(crate) struct StreamCache {
     pub(super) shards: [Mutex<Shard>; STREAM_CACHE_SHARDS],
@@ -68,7 +55,8 @@ pub(crate) struct StreamCache {
     /// Whether anything was ever stored. Until then, commits need not look for entries.
     is_used: AtomicBool,
     misses: AtomicU64,
-    pub(crate) bugs: Bugs,
+    /// Deliberate bug: streams with the same id share cache entries across partitions.
+    ignores_partition: MutantFlag,
 }
 
 impl Default for StreamCache {
@@ -81,21 +69,16 @@ impl Default for StreamCache {
             is_enabled: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
             misses: AtomicU64::new(0),
-            bugs: Bugs::default(),
+            ignores_partition: MutantFlag::default(),
         }
     }
 }
 
 impl StreamCache {
     pub(crate) fn new(io: &Io) -> Self {
-        let bugs = Bugs {
-            ignores_partition: mutant_flag!(io, cache_ignores_partition),
-            extends_over_gap: mutant_flag!(io, extended_over_gap),
-            knows_head: mutant_flag!(io, head_from_cache),
-            serves_erased: mutant_flag!(io, cached_content_served),
-        };
+        let ignores_partition = mutant_flag!(io, cache_ignores_partition);
         let entry_versions = io.knob(site!("streams.entry_versions"), STREAM_ENTRY_VERSIONS, 2);
-        Self { entry_versions, bugs, ..Self::default() }
+        Self { entry_versions, ignores_partition, ..Self::default() }
     }
 
     /// Sets the memory budget, and evicts what no longer fits.
@@ -123,7 +106,7 @@ impl StreamCache {
         let StreamIdentity { partition, stream_id, .. } = entry.identity();
         let is_hit = entry.versions().contains(&version)
             && stream_id == name.stream_id
-            && (partition == name.partition || self.bugs.ignores_partition.is_on());
+            && (partition == name.partition || self.ignores_partition.is_on());
         shard.hits += u64::from(is_hit);
         is_hit.then_some(entry)
     }
@@ -140,12 +123,12 @@ impl StreamCache {
         let shard = self.shard(key);
         let entry = shard.entries.peek_if_read(&key, UNREAD_EXTENSIONS_MAX.get());
         let end = entry.map(|bytes| decode_versions(bytes).end);
-        end.is_some_and(|end| end == version || self.bugs.extends_over_gap.is_on())
+        end.is_some_and(|end| end == version)
     }
 
     /// Removes entries, so that erased content does not stay in memory.
     pub(crate) fn remove(&self, keys: Vec<Key>) {
-        for key in keys.into_iter().filter(|_| !self.bugs.serves_erased.is_on()) {
+        for key in keys {
             self.shard(key).entries.remove(&key);
         }
     }
@@ -174,9 +157,6 @@ impl StreamCache {
         let old = self.shard(key).entries.peek(&key).cloned().map(Entry);
         let old = old.filter(|old| old.identity() == owner);
         let held = old.as_ref().map_or(0..0, Entry::versions);
-        if self.bugs.extends_over_gap.is_on() && !held.is_empty() && held.end < versions.start {
-            versions = held.end..held.end + (versions.end - versions.start);
-        }
         let (mut before, mut after): (&[u8], &[u8]) = (&[], &[]);
         if let Some(old) = &old
             && held.start <= versions.end
@@ -199,8 +179,7 @@ impl StreamCache {
     }
 
     pub(crate) fn key(&self, name: StreamName<'_>, version: u64) -> Key {
-        let hash =
-            if self.bugs.ignores_partition.is_on() { xxh3_64(name.stream_id) } else { name.hash };
+        let hash = if self.ignores_partition.is_on() { xxh3_64(name.stream_id) } else { name.hash };
         (hash, self.entry_number(version))
     }
 

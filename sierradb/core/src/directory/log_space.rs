@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, Io, Mono, mutant, site};
+use sierradb_io::{DiskError, Io, Mono, site};
 use tokio::sync::{Mutex, Notify};
 
 use crate::base::knobs::{
@@ -353,10 +353,7 @@ impl LogSpace {
         spaces.growth.since = GrowthSample { at: self.io.clock().now(), bytes, writes };
         let mut claim = self.lock_claim();
         let left = ZEROING_GAP_BYTES.min(self.segment_size_bytes / 16);
-        let mut from = (claim.end_offset + left).next_multiple_of(BLOCK_BYTES);
-        if mutant!(self.io, claim_forgotten) {
-            from = self.end_offset.load(Ordering::Acquire);
-        }
+        let from = (claim.end_offset + left).next_multiple_of(BLOCK_BYTES);
         let is_taken_back = spaces.active.mark_for_zeroing(from);
         claim.ready = spaces.active.allocated_end().get();
         if is_taken_back {

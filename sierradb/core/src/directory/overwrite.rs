@@ -45,9 +45,7 @@ pub(crate) async fn overwrite(
         remove_temp_file(io, dir, journal.segment).await?;
         return outcome;
     }
-    if !mutant!(io, overwrite_before_journal)
-        && let Err(error) = io.replace_file(dir, JOURNAL_NAME, journal.encode()).await
-    {
+    if let Err(error) = io.replace_file(dir, JOURNAL_NAME, journal.encode()).await {
         // Remove the journal in case it reached the disk despite the error. The next startup must not apply it, because
         // by then the unredacted events' tags may have been added to the secondary index again.
         io.remove_if_present(&dir.join(JOURNAL_NAME)).await?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, OpenOptions, mutant};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, Io, OpenOptions};
 
 use super::checkpoint::Checkpoint;
 use super::erased_events;
@@ -245,13 +245,9 @@ impl Export {
             (true, ExportMode::Frames) => PartSource::frames(
                 Rewriter::open(file, 0, end, self.filler, erased, self.last, links).await?,
             ),
-            (true, ExportMode::CorruptCopy { offset })
-                if !mutant!(self.io, export_leaks_copies) =>
-            {
-                PartSource::frames(
-                    Rewriter::open(file, offset, end, self.filler, erased, None, links).await?,
-                )
-            }
+            (true, ExportMode::CorruptCopy { offset }) => PartSource::frames(
+                Rewriter::open(file, offset, end, self.filler, erased, None, links).await?,
+            ),
             (true, ExportMode::Index) if len >= page => {
                 let rest = self.updated_footer(&job.file, file.as_ref(), file_len).await?;
                 PartSource::Copy { file, offset, end: end - page, rest }

@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
+use sierradb_io::{DiskError, File, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::plan::{ExportJob, ExportMode};
@@ -39,7 +39,6 @@ impl SharedUsers {
     /// Determines from the manifest's feature flags alone whether `dir` stores user accounts.
     pub(super) async fn from_manifest(io: &Io, dir: &Path) -> Self {
         match Manifest::load(io, dir).await {
-            _ if mutant!(io, export_leaks_users) => Self::Absent,
             Ok(Some(manifest)) if manifest.requires.contains(Feature::Users) => Self::Present,
             Ok(Some(_)) => Self::Absent,
             Ok(None) | Err(_) => Self::Unknown,
@@ -50,7 +49,7 @@ impl SharedUsers {
     /// export.
     pub(super) async fn detect(io: &Io, dir: &Path, jobs: &[ExportJob]) -> Self {
         let declared = Self::from_manifest(io, dir).await;
-        if declared == Self::Present || mutant!(io, export_leaks_users) {
+        if declared == Self::Present {
             return declared;
         }
         let bucket = bucket_dir(dir, BUCKET_ID);

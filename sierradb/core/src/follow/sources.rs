@@ -13,7 +13,6 @@
 //! Invariant: a source's `seen` never exceeds the watermark of its partition, and all of the source's events below
 //! `seen` have been delivered.
 
-use sierradb_io::MutantFlag;
 use sierradb_protocol::{PartitionId, StreamId};
 
 use crate::base::error::ReadError;
@@ -52,9 +51,6 @@ pub struct Sources {
     turn: usize,
     /// The first read error that has not been reported yet.
     error: Option<ReadError>,
-    /// A bug that the simulator can inject: an event that is committed during a read is skipped.
-    #[doc(hidden)]
-    pub skips_overtaken: MutantFlag,
 }
 
 /// A handle for reading one batch from a followed stream or partition. Dropping it without reporting a result leaves
@@ -66,7 +62,6 @@ pub struct Turn<'a> {
     feed: &'a WatchAll,
     /// The partition's watermark before this read. Events committed after that point are picked up by a later read.
     seen: u64,
-    skips_overtaken: MutantFlag,
 }
 
 impl Turn<'_> {
@@ -85,8 +80,8 @@ impl Turn<'_> {
     /// Like [`Self::delivered`], but for a filtered read that has examined all versions or sequences below `next`.
     pub fn passed(self, next: u64, has_more: bool) -> bool {
         let is_overtaken = !has_more && self.feed.watermark(self.source.partition) > self.seen;
-        let skipped = u64::from(is_overtaken && self.skips_overtaken.is_on());
-        self.source.advance(next + skipped, has_more, self.seen);
+
+        self.source.advance(next, has_more, self.seen);
         is_overtaken
     }
 
@@ -152,7 +147,7 @@ impl Source {
 impl Sources {
     /// Creates a subscription's source list from `all`, which must not be empty.
     pub fn new(all: Vec<Source>) -> Self {
-        Self { all, turn: 0, error: None, skips_overtaken: MutantFlag::default() }
+        Self { all, turn: 0, error: None }
     }
 
     /// Makes the source at index `turn` the first to be read.
@@ -185,10 +180,10 @@ impl Sources {
     /// `None`, the caller should check [`Sources::take_error`] and otherwise wait for `feed`.
     pub fn next_turn<'a>(&'a mut self, feed: &'a WatchAll) -> Option<Turn<'a>> {
         let found = self.next_lagging_index(|partition| feed.watermark(partition))?;
-        let skips_overtaken = self.skips_overtaken;
+
         let source = self.all.get_mut(found)?;
         let seen = feed.watermark(source.partition);
-        Some(Turn { source, error: &mut self.error, feed, seen, skips_overtaken })
+        Some(Turn { source, error: &mut self.error, feed, seen })
     }
 
     /// Records a read error, unless one is already pending.

@@ -82,7 +82,7 @@ fn check_ranges(content: &[u8]) -> Option<()> {
 }
 
 fn with_notes(mut state: RemovalState, notes: &[Removal]) -> RemovalState {
-    notes.iter().for_each(|note| state.apply(Some(note), state.next_sequence, Default::default()));
+    notes.iter().for_each(|note| state.apply(Some(note), state.next_sequence));
     state
 }
 

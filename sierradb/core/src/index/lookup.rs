@@ -30,7 +30,7 @@ pub(crate) mod sources;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use sierradb_io::{DiskErrorKind, Io, MutantFlag, mutant_flag, site};
+use sierradb_io::{DiskErrorKind, Io, site};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{PartitionId, StreamId};
 use tokio::sync::Notify;
@@ -84,50 +84,6 @@ pub(crate) struct SegmentSet {
     pub(crate) repairs: IndexRepairs,
     /// The corrupt frames that were found while serving.
     pub(crate) corruptions: CorruptionList,
-    pub(crate) bugs: Bugs,
-}
-
-/// Switches for bugs that the simulator injects into lookups, to test that its checks detect them.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    frame: frame::Bugs,
-    /// Injected bug: an index entry with a matching stream hash is accepted without comparing its second, confirming
-    /// hash.
-    ignores_check_word: MutantFlag,
-    /// Injected bug: if a merged index is unreadable, a lookup skips its segments instead of using their own indexes.
-    passes_failed_run: MutantFlag,
-    /// Injected bug: a scan skips the first frame that it has not prefetched.
-    pub(crate) skips_frame: MutantFlag,
-    /// Injected bug: a search misses the events at the end of a secondary index's last chunk of event names and
-    /// categories.
-    pub(crate) misses_chunk_end: MutantFlag,
-    /// Injected bug: a search skips the unsealed segments.
-    pub(crate) skips_unsealed: MutantFlag,
-    /// Injected bug: a search skips the events that have no secondary index.
-    pub(crate) skips_unindexed: MutantFlag,
-    /// Injected bug: a scan reports `has_more` although only trimmed events follow.
-    pub(crate) counts_trimmed: MutantFlag,
-    /// Injected bug: a scan returns the salt as an extension.
-    pub(crate) shows_salt: MutantFlag,
-    /// Injected bug: redaction does not clear the cache of recent frames, so a scan returns erased content.
-    pub(crate) keeps_recent: MutantFlag,
-}
-
-impl Bugs {
-    fn from_io(io: &Io) -> Self {
-        Self {
-            frame: frame::Bugs::from_io(io),
-            ignores_check_word: mutant_flag!(io, check_word_ignored),
-            passes_failed_run: mutant_flag!(io, failed_run_passed),
-            skips_frame: mutant_flag!(io, window_skips_frame),
-            misses_chunk_end: mutant_flag!(io, chunk_end_missed),
-            skips_unsealed: mutant_flag!(io, unsealed_skipped),
-            skips_unindexed: mutant_flag!(io, unindexed_skipped),
-            counts_trimmed: mutant_flag!(io, has_more_ignores_trims),
-            shows_salt: mutant_flag!(io, salt_shown),
-            keeps_recent: mutant_flag!(io, recent_frames_kept),
-        }
-    }
 }
 
 /// The end of a stream, as a reader sees it.
@@ -160,13 +116,11 @@ impl SegmentSet {
             sources_changed: Arc::default(),
             repairs: IndexRepairs::default(),
             corruptions: CorruptionList::default(),
-            bugs: Bugs::default(),
         }
     }
 
-    /// Applies the tuning overrides and injected bugs that the simulator has set in `io`.
+    /// Applies the tuning overrides that the simulator has set in `io`.
     pub(crate) fn apply_knobs(&mut self, io: &Io) {
-        self.bugs = Bugs::from_io(io);
         self.streams = StreamCache::new(io);
         self.prefetched_frames = io.knob(site!("read.prefetched_frames"), PREFETCHED_FRAMES, 2);
     }
@@ -492,7 +446,7 @@ impl SegmentSet {
             }
         }
         let header = self.read_bytes(file, offset, FRAME_HEADER_LEN).await?;
-        let header = frame::decode_header_with(&header, self.bugs.frame);
+        let header = frame::decode_header(&header);
         let header = header.map_err(|error| self.frame_error(file, offset, &error))?;
         let cached =
             || is_large(&header).then(|| file.data.parsed_frame(offset, &header)).flatten();
@@ -533,9 +487,6 @@ impl SegmentSet {
     /// Drops the frames of a file from memory, after a redaction.
     pub(crate) fn drop_cached_frames(&self, file: &DataFile) {
         file.data.invalidate();
-        if self.bugs.keeps_recent.is_on() {
-            return;
-        }
         let recent = std::mem::take(&mut self.write().recent);
         drop(recent); // outside the lock
     }
@@ -547,15 +498,14 @@ impl SegmentSet {
         bytes: Bytes,
         offset: u64,
     ) -> Result<VerifiedFrame, FrameError> {
-        let header = frame::decode_header_with(&bytes, self.bugs.frame)?;
+        let header = frame::decode_header(&bytes)?;
         if !is_large(&header) {
-            return frame::decode_body_with(header, bytes, offset, self.bugs.frame)
-                .map(VerifiedFrame::Plain);
+            return frame::decode_body(header, bytes, offset).map(VerifiedFrame::Plain);
         }
         if let Some(opened) = file.data.parsed_frame(offset, &header) {
             return Ok(VerifiedFrame::Parsed(opened));
         }
-        let frame = frame::decode_body_with(header, bytes, offset, self.bugs.frame)?;
+        let frame = frame::decode_body(header, bytes, offset)?;
         // If the events cannot be parsed, return the plain frame. The caller gets the error when it reads them.
         let Ok(opened) = ParsedFrame::new(frame.clone(), self.hash_seed) else {
             return Ok(VerifiedFrame::Plain(frame));

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use sierradb_io::{Io, Mono, Shutdown, mutant, site};
+use sierradb_io::{Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 
 use super::compaction_gain::{compression_percent, gain_percent};
@@ -112,11 +112,7 @@ impl CompactionState {
     async fn compact_next(&mut self, open: &OpenBucket, old_until_ns: Option<u64>) -> bool {
         let bucket = &open.bucket;
         let sealed = bucket.segment_set.read().sealed.clone();
-        let mut removed = bucket.removals.removed_with_preview();
-        if mutant!(bucket.io, undoable_compacted) {
-            removed.values_mut().for_each(|it| Arc::make_mut(it).undoable.clear());
-        }
-        let removed = &removed;
+        let removed = &bucket.removals.removed_with_preview();
         let jobs =
             || sealed.iter().map(|segment| CompactionJob { open, segment, removed, old_until_ns });
         for job in jobs().skip(self.next).take_while(|_| !open.stop.is_cancelled()) {

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{Shutdown, mutant, site};
+use sierradb_io::{Shutdown, site};
 
 use super::indexes::IndexManager;
 use super::retries::Retries;
@@ -95,7 +95,7 @@ async fn restore(
     if saved.is_some() {
         io.mark(site!("secondary.loaded"));
     }
-    let seed = seed ^ u64::from(saved.is_some() && mutant!(io, stale_index_used));
+
     let scanned = scan_from(&file.raw, saved, used_len, seed).await;
     let restored = with_segment(bucket, number, |live| {
         let restored = scanned.map(|index| live.secondary.restore(index, saved_len));

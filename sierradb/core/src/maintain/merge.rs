@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_io::{File, Shutdown, cold_sort_by_key, mutant, site};
+use sierradb_io::{File, Shutdown, cold_sort_by_key, site};
 
 use super::indexes::{IndexManager, request_rebuild};
 use crate::base::knobs::MERGE_SYNC_BYTES;
@@ -45,8 +45,7 @@ pub(super) async fn open_existing_runs(indexes: &IndexManager, open: &OpenBucket
         let Some(segments) = sealed.sources_in(span).and(sealed.segments_in(span)) else {
             continue;
         };
-        let skipped = usize::from(mutant!(bucket.io, sound_run_refused));
-        let segments = segments.get(skipped..).unwrap_or_default();
+
         let open = || Run::open(bucket.io.disk(), dir, span, segments, indexes.cache.clone());
         let mut opened = open().await;
         for _ in 1..RUN_READ_ATTEMPTS {
@@ -172,7 +171,7 @@ impl Merger<'_> {
         let segments = sealed.segments_in(span).unwrap_or_default();
         let draft = TempIndexFile::create(io.disk(), self.dir, &span.file_name()).await?;
         let mut output = ThrottledOutput { merger: self, draft, expected_bytes, synced_len: 0 };
-        merge(io, sealed, span, &mut output).await?;
+        merge(sealed, span, &mut output).await?;
         io.mark(site!("index.run_written"));
         output.draft.finish(io.disk()).await?;
         let run =

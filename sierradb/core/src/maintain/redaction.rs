@@ -14,7 +14,7 @@ use std::error::Error;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use sierradb_io::{Io, Mono, Shutdown, mutant, site};
+use sierradb_io::{Io, Mono, Shutdown, site};
 
 use crate::base::extension;
 use crate::base::features::Features;
@@ -244,11 +244,8 @@ impl RedactionRound<'_> {
     async fn redact_segment(&mut self, (file, offsets): SegmentFrames) -> Result<(), BoxError> {
         let OpenBucket { bucket, dir, stop, .. } = self.open;
         let (io, segment_set) = (&bucket.io, &bucket.segment_set);
-        let is_unguarded = mutant!(io, redaction_lost_in_compaction);
-        let _turn = if is_unguarded { None } else { Some(file.lock_for_rewrite().await) };
-        if !is_unguarded {
-            remove_temp_file(io, dir, file.number).await?;
-        }
+        let _turn = file.lock_for_rewrite().await;
+        remove_temp_file(io, dir, file.number).await?;
         let mut journal = Journal { segment: file.number, frames: Vec::new() };
         let mut targets = RedactionTargets::default();
         for offset in offsets {
@@ -291,9 +288,6 @@ impl RedactionRound<'_> {
             let purge = if has_tags { segment_set.purge_tags(file.number).await? } else { None };
             self.write(&file, journal).await?;
             if let Some(mut purge) = purge {
-                if mutant!(io, erased_tag_stays_indexed) {
-                    targets.tags.clear();
-                }
                 purge.removed = Some(targets.tags);
             }
         }

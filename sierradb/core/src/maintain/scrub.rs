@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sierradb_io::{DiskError, Io, Mono, Shutdown, mutant, site};
+use sierradb_io::{DiskError, Io, Mono, Shutdown, site};
 use tokio::sync::Notify;
 
 use super::indexes::request_rebuild;
@@ -199,9 +199,7 @@ impl Scrub {
             state.next
         };
         if let Some(target) = self.next_target(next) {
-            if !mutant!(self.io, scrub_reads_nothing)
-                && let Err(error) = self.verify_segment(&target).await
-            {
+            if let Err(error) = self.verify_segment(&target).await {
                 tracing::warn!(%error, "failed to scrub a segment; retrying. No events are affected, but raise the limit on open files");
                 return;
             }

@@ -6,7 +6,6 @@
 
 use std::ops::Range;
 
-use sierradb_io::MutantFlag;
 use sierradb_protocol::{PartitionId, Selector};
 use tokio::task::yield_now;
 
@@ -208,9 +207,6 @@ impl QueryCursor {
 
 impl IndexQuery {
     async fn look_up(&self, segment_set: &SegmentSet, partition: u16, position: u64) -> Range<u64> {
-        let bugs = &segment_set.bugs;
-        let unless =
-            |bug: MutantFlag, it: Range<u64>| if bug.is_on() { it.end..it.end } else { it };
         let sealed = {
             let segments = segment_set.read();
             if let Some(part) = segments.live_secondary(partition, position) {
@@ -218,13 +214,13 @@ impl IndexQuery {
                     Self::Term(hash) => part.find_by_term(partition, *hash, position),
                     Self::Rows(query) => part.find_by_rows(partition, query, position),
                 };
-                return unless(bugs.skips_unsealed, found);
+                return found;
             }
             if let Some(end) = segments.live_end(partition, position) {
                 // This unsealed segment has no secondary index yet, so every event is a candidate. Return only a short
                 // range, because the index may be restored before the next lookup.
                 let end = end.min(position + CHUNK_ROWS as u64);
-                return unless(bugs.skips_unindexed, position..end);
+                return position..end;
             }
             segments.sealed.clone()
         };
@@ -243,13 +239,7 @@ impl IndexQuery {
                     if !query.prefixes.is_empty() && file.lacks_id_ranges() {
                         files.request_upgrade(span);
                     }
-                    let found = Box::pin(file.find_by_rows(partition, query, position)).await;
-                    let is_missed = |it: &Range<u64>| {
-                        bugs.misses_chunk_end.is_on() && it.end == entry.sequences().end
-                    };
-                    found.map(|it| {
-                        if is_missed(&it) && it.start > position { it.end..it.end } else { it }
-                    })
+                    Box::pin(file.find_by_rows(partition, query, position)).await
                 }
             };
             match found {
@@ -257,6 +247,6 @@ impl IndexQuery {
                 Err(error) => files.mark_failed(span, &error),
             }
         }
-        unless(bugs.skips_unindexed, position..entry.sequences().end)
+        position..entry.sequences().end
     }
 }

@@ -36,12 +36,9 @@ pub(crate) fn try_visit_stream(
     let (cache, partition) = (&segment_set.streams, partition.get());
     let hash = stream_hash(segment_set.hash_seed(), partition, stream_id.as_bytes());
     let name = StreamName { partition, stream_id: stream_id.as_bytes(), hash };
-    let Some(mut next) = segment_set.known_end_of_stream(partition, stream_id, hash) else {
+    let Some(next) = segment_set.known_end_of_stream(partition, stream_id, hash) else {
         return Immediate::Unknown;
     };
-    if cache.bugs.knows_head.is_on() {
-        next = cache.get(name, range.start).map_or(next, |entry| entry.versions().end);
-    }
     let Some(whole) = ScanWindow::from_range(range, next) else {
         return Immediate::Done(Visited { events: 0, has_more: false });
     };
@@ -69,8 +66,7 @@ pub(crate) fn try_visit_stream(
     if oldest.is_some_and(|event| visibility.apply(&event).is_none()) {
         return Immediate::Uncached(wanted.len());
     }
-    let visibility =
-        if cache.bugs.serves_erased.is_on() { &Visibility::POSITIONS } else { visibility };
+
     let mut out = ScanSink::new(range, whole, visibility, visitor);
     found.iter().for_each(|(entry, part)| out.push_cached(entry, *part));
     out.is_full |= wanted.len() < whole.len();

@@ -54,21 +54,20 @@ impl ReadAheadBudget {
 
 /// Sets `bytes` for each frame in `located` that is already in memory, and prefetches those bytes into the CPU cache.
 /// For a stream scan, also starts disk reads for the uncached frames, and truncates `located` once `allowance` permits
-/// no more reads. Returns whether `located` was truncated.
+/// no more reads.
 pub(super) fn fetch_ahead(
     source: ScanSource<'_>,
     located: &mut Vec<Locations>,
     mut allowance: ReadAheadBudget,
-) -> bool {
+) {
     if matches!(located.as_slice(), [only] if only.frames.len() < 2) {
-        return false;
+        return;
     }
-    let mut is_cut = false;
     located.retain_mut(|Locations { file, frames }| {
         match source {
             ScanSource::Stream(_) => {
                 let covered = load_cached_frames(file, frames, &mut allowance);
-                is_cut |= covered < frames.len();
+
                 frames.truncate(covered);
             }
             ScanSource::Partition { first_events: Some(_), .. } => {
@@ -89,7 +88,6 @@ pub(super) fn fetch_ahead(
     black_box(headers);
     let bodies: usize = bytes().map(prefetch_body).sum();
     black_box(bodies);
-    is_cut
 }
 
 /// Reads the frame of `places[0]` together with nearby frames of `places` in one disk read, and sets the `bytes` field

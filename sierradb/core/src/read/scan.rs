@@ -11,7 +11,6 @@ use super::skip_trimmed::{narrow_partition, narrow_stream};
 use super::visibility::{ReadMode, Visibility};
 use crate::base::error::ReadError;
 use crate::base::event::{Direction, EventVisitor, ReadRange, Visited};
-use crate::base::extension::{SALT_HEADER, SALT_LEN};
 use crate::base::knobs::SCAN_CHUNK_EVENTS;
 use crate::cache::cached_file::CacheFill;
 use crate::cache::parsed_frames::VerifiedFrame;
@@ -76,7 +75,6 @@ pub(super) async fn scan(
     // point must not be reported as complete.
     let hides_more = corruption.filter(|_| range.end >= next && range.start <= range.end);
     let window = match (ScanWindow::from_range(range, next), visibility.trims(), source) {
-        (window, ..) if segment_set.bugs.counts_trimmed.is_on() => window,
         (Some(window), Some(removed), ScanSource::Partition { .. }) => {
             narrow_partition(removed, window)
         }
@@ -170,7 +168,7 @@ async fn read_chunk(
         left_out += located.iter_mut().map(|it| first.drop_others(segment_set, it)).sum::<u64>();
     }
     let allowance = ReadAheadBudget::new(segment_set.prefetched_frames, keep);
-    let is_cut = fetch_ahead(source, &mut located, allowance);
+    fetch_ahead(source, &mut located, allowance);
     for Locations { file, frames } in &mut located {
         let mut left = frames.as_mut_slice();
         while !out.is_full {
@@ -185,9 +183,6 @@ async fn read_chunk(
             let Some(first) = left.first_mut() else { break };
             let EventLocation { offset, position, .. } = *first;
             let place = EventLocation { offset, position, bytes: first.bytes.take() };
-            let is_trusted = segment_set.bugs.keeps_recent.is_on()
-                && place.bytes.is_some()
-                && !file.data.is_cacheable(offset);
             let named = |error| add_context(error, source, position);
             let frame = segment_set.frame(file, place).await.map_err(named)?;
             let picked = select_from_frame(segment_set, source, file, &frame).map_err(named)?;
@@ -196,18 +191,11 @@ async fn read_chunk(
                 && next.offset == offset
                 && !out.is_full
             {
-                let Some(mut event) = picked.get(next.position) else {
+                let Some(event) = picked.get(next.position) else {
                     let position = next.position;
                     return Err(wrong_frame_error(segment_set, source, file, offset, position));
                 };
-                if segment_set.bugs.shows_salt.is_on() {
-                    let salt = event.body.windows(SALT_LEN).find(|it| it.starts_with(&SALT_HEADER));
-                    event.extensions = salt.unwrap_or(event.extensions);
-                }
-                match is_trusted && out.visibility.apply(&event).is_some() {
-                    true => out.deliver(&event),
-                    false => out.push(&event),
-                }
+                out.push(&event);
                 if let Some(fill) = &mut fill {
                     fill.add(&event);
                 }
@@ -215,8 +203,8 @@ async fn read_chunk(
             }
         }
     }
-    let skipped = u64::from(is_cut && segment_set.bugs.skips_frame.is_on());
-    Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + left_out + skipped)
+
+    Ok(located.iter().map(|places| places.frames.len() as u64).sum::<u64>() + left_out)
 }
 
 fn select_from_frame<'a>(

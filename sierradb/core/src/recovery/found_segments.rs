@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, cold_sort_by_key, mutant, site};
+use sierradb_io::{DiskError, Entry, File, Io, OpenOptions, cold_sort_by_key, site};
 
 use super::verdict::{LaterSegments, TailEvidence, TailVerdict, classify_tail, max_frame_len};
 use crate::base::limits::{START_READ_ATTEMPTS, START_READ_PAUSE};
@@ -16,7 +16,7 @@ use crate::directory::journal::JOURNAL_NAME;
 use crate::directory::log_ends::SavedEnd;
 use crate::directory::manifest::Manifest;
 use crate::directory::overwrite::open_view;
-use crate::recovery::tail_scan::{TailKind, TailScan, may_have_data, scan_tail};
+use crate::recovery::tail_scan::{TailScan, may_have_data, scan_tail};
 use crate::segment::compacted;
 use crate::segment::file::{LogEnd, SegmentFile, SegmentHeader, SegmentHeaderError};
 use crate::segment::reader::{ReadHeaderError, read_header_of};
@@ -160,15 +160,11 @@ impl TailContext<'_> {
     /// Fails on a disk error.
     pub(crate) async fn classify(
         &self,
-        io: &Io,
         segment: &FoundSegment,
         expected: LogEnd,
         later: &[FoundSegment],
     ) -> Result<(TailVerdict, TailScan), DiskError> {
         let mut tail_scan = scan_tail(segment.scanned.clone(), expected, self.unreadable).await?;
-        if tail_scan.unreadable_end > expected.end_offset && mutant!(io, unread_as_unwritten) {
-            tail_scan.nature = TailKind::Zeros;
-        }
         if self.is_replica {
             tail_scan.commit_hint = 0;
         }

@@ -304,7 +304,7 @@ pub(super) async fn list_segments(
 ) -> Result<Vec<FoundSegment>, OpenError> {
     let dir = bucket_dir(&settings.dir, bucket_id);
     let entries = list_dir(io, &dir).await?;
-    if entries.iter().any(|entry| entry.name == REPLACING_NAME) && !mutant!(io, half_repair_opens) {
+    if entries.iter().any(|entry| entry.name == REPLACING_NAME) {
         return Err(OpenError::Repairing { dir: settings.dir.clone(), bucket_id });
     }
     Ok(find_segments(io, &dir, &entries, OpenPurpose::Serve, unreadable).await?)

@@ -44,7 +44,7 @@ use crate::replica::tail::{Tail, TailSegment};
 use crate::segment::compacted::expand;
 use crate::segment::event_codec::append_time_ns;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET, LogEnd, SegmentHeader};
-use crate::segment::frame::{Bugs, Frame};
+use crate::segment::frame::Frame;
 use crate::segment::preallocate::SegmentSpace;
 use crate::segment::reader::{BadFrameCause, FrameReader, ScanError, read_frame};
 use crate::segment::tolerant_read::OnUnreadable;
@@ -350,17 +350,7 @@ impl<'a> Replay<'a> {
             return (LiveSegment::empty(file, hash_seed), fresh);
         };
         let proven = log_end(candidate.scanned.as_ref(), end).await;
-        let (mut position, last) = proven.map_or((None, None), |(end, last)| (Some(end), last));
-        if mutant!(self.io, stale_checkpoint)
-            && let Some(marker) = recalled.marker.filter(|it| it.end_offset == end.end_offset)
-        {
-            position = position.or(Some(LogEnd {
-                next_index: marker.index + 1,
-                last_term: fresh.end().last_term,
-                chain: end.chain,
-                end_offset: end.end_offset,
-            }));
-        }
+        let (position, last) = proven.map_or((None, None), |(end, last)| (Some(end), last));
         match position {
             Some(position) => {
                 self.io.mark(site!("recovery.checkpoint_used"));
@@ -403,7 +393,7 @@ impl<'a> Replay<'a> {
         live: &mut LiveSegment,
     ) -> Result<(ActiveSegment, Option<crate::segment::reader::BadFrame>), OpenError> {
         let reader = FrameReader::open(candidate.scanned.clone(), position).await?.exclusive();
-        let mut reader = reader.with_bugs(Bugs::from_io(self.io)).on_unreadable(self.unreadable);
+        let mut reader = reader.on_unreadable(self.unreadable);
         let header = *position.header();
         let segment = Arc::new(TailSegment { header, file: live.file.clone() });
         if self.mode == ReplayMode::Repair {
@@ -465,7 +455,7 @@ impl<'a> Replay<'a> {
             noted,
             unreadable: self.unreadable,
         };
-        let (verdict, tail_scan) = evidence.classify(self.io, candidate, expected, later).await?;
+        let (verdict, tail_scan) = evidence.classify(candidate, expected, later).await?;
         tracing::debug!(
             bucket = self.bucket_id, segment = candidate.number, offset = expected.end_offset,
             ?verdict, nature = ?tail_scan.nature, "classified the end of the log"

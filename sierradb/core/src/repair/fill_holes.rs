@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use sierradb_io::{Io, OpenOptions, mutant};
+use sierradb_io::{Io, OpenOptions};
 
 use super::error::{RepairError, lock};
 use super::fragments::{Fragment, FragmentScanner, LogState, visit_readable_frames};
@@ -429,7 +429,7 @@ impl<'a> HoleAnalysis<'a> {
         {
             return Err(RepairError::Changed); // more frames have become unreadable
         }
-        for gap in gaps.filter(|_| !mutant!(io, repair_omits_last_gap)) {
+        for gap in gaps {
             log.fill_gap(gap).await?;
         }
         log.compact(features).await?;

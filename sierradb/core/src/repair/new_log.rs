@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, Io, OpenOptions, mutant};
+use sierradb_io::{DiskError, File, Io, OpenOptions};
 use uuid::Uuid;
 
 use super::error::RepairError;
@@ -192,9 +192,7 @@ impl<'a> NewLog<'a> {
     /// Makes the frames so far durable, and returns the length of the last segment.
     pub(super) async fn sync(&mut self) -> Result<u64, DiskError> {
         self.flush().await?;
-        if !mutant!(self.io, repair_not_synced) {
-            self.file.sync_data().await?;
-        }
+        self.file.sync_data().await?;
         Ok(self.active.end().end_offset)
     }
 

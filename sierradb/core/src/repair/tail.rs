@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskErrorKind, File, Io, OpenOptions, mutant};
+use sierradb_io::{DiskErrorKind, File, Io, OpenOptions};
 
 use super::error::{RepairError, lock};
 use super::lost_frames::LostFrameScan;
@@ -263,9 +263,7 @@ async fn truncate_log(io: &Io, root: &Path, case: &TailAnalysis) -> Result<(), R
         Some(_) => Some(open_expanded(io, dir, loss.segment).await?),
         None => None,
     };
-    if let (Some(file), Some(end)) = (&file, nonzero_end)
-        && !mutant!(io, repair_keeps_no_copy)
-    {
+    if let (Some(file), Some(end)) = (&file, nonzero_end) {
         preserve::copy_range(io, dir, loss.segment, file, loss.offset, *end).await?;
     }
     for segment in loss.later_segments.iter().rev() {

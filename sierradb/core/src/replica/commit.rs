@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
 
 use super::log::{EntryPosition, ReplicaLog, SharedLog};
@@ -48,8 +47,6 @@ impl SharedLog {
         }
         let frames: Vec<(&TailFrame, Cow<'_, [u8]>)> =
             runs.iter().flat_map(TailRun::bodies).collect();
-        let is_late = mutant!(bucket.io, follower_shows_late)
-            && bucket.admission().in_flight_entry(last.header.index).is_none();
         let mut ends: Vec<(PartitionId, u64)> = Vec::new();
         let last_append_time_ns;
         {
@@ -67,7 +64,7 @@ impl SharedLog {
             }
             bucket.record_commit_time(last_append_time_ns, &ends);
             for (partition, next_sequence) in &ends {
-                bucket.feed.raise_watermark(*partition, *next_sequence - u64::from(is_late));
+                bucket.feed.raise_watermark(*partition, *next_sequence);
             }
             for (offset, bytes) in runs.iter().filter_map(TailRun::written_bytes) {
                 recent.push(number, offset, bytes);

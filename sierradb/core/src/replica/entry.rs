@@ -9,7 +9,7 @@ use crate::base::membership::{MAX_CHANGED_MEMBERS, Membership};
 use crate::segment::event_codec::{EventError, check_events};
 use crate::segment::file::FIRST_FRAME_OFFSET;
 use crate::segment::frame::{
-    self, Bugs, Frame, FrameError, FrameHeader, FrameKind, FramePosition, LogEntry,
+    self, Frame, FrameError, FrameHeader, FrameKind, FramePosition, LogEntry,
 };
 
 /// A validated entry of a bucket's log, with its index and term. Cloning does not copy the content.
@@ -107,7 +107,7 @@ impl ReplicaEntry {
             let (expected, FrameHeader { index, term, .. }) = (index, header);
             return Err(EntryError::Place { expected, index, term });
         }
-        let body = frame::checked_body(&header, &frame, Bugs::default())?;
+        let body = frame::checked_body(&header, &frame)?;
         if usize::try_from(header.frame_len()) != Ok(frame.len()) {
             let cause = format!("got {} bytes for a frame of {}", frame.len(), header.frame_len());
             return Err(EntryError::Damaged { cause });

@@ -159,14 +159,6 @@ impl ReplicaLog {
 
     /// Queues a write request for the writer task.
     pub fn store(&self, mut order: Order) {
-        let bucket = &self.shared.bucket;
-        if sierradb_io::mutant!(bucket.io, extended_before_commit) {
-            let decode =
-                |entry: &ReplicaEntry| crate::segment::frame::decode(entry.frame().clone(), 0);
-            for frame in order.entries.iter().flat_map(decode) {
-                crate::read::extend_cache::extend_stream_cache(&bucket.segment_set, &frame, false);
-            }
-        }
         let packed = PackedEntries::new(std::mem::take(&mut order.entries));
         self.shared.lock().orders.push_back((order, packed));
         self.shared.queued.notify_one();
@@ -222,8 +214,7 @@ impl ReplicaLog {
             // The previous leader may have promised time-ordered reads that no new append gets a timestamp before its
             // lease ends. Advance the clock past that lease to keep the promise.
             let has_leases = std::mem::replace(&mut state.led_term, term) != term
-                && bucket.feed.features().contains(Feature::Order)
-                && !sierradb_io::mutant!(bucket.io, new_leader_skips_lease);
+                && bucket.feed.features().contains(Feature::Order);
             if has_leases {
                 bucket.feed.clock.raise(state.last_append_time_ns.saturating_add(ORDER_LEASE_NS));
             }

@@ -1,9 +1,7 @@
 //! Keeps erased content out of the log entries that a replica sends to other nodes.
 
-use sierradb_io::mutant;
-
 use super::{ReplicaEntry, ReplicaLog};
-use crate::segment::frame::{self, Frame, FrameHeader, FramePosition};
+use crate::segment::frame::{self, Frame};
 
 impl ReplicaLog {
     /// Returns a counter that is incremented before this replica reports a redaction as complete. Committed entries
@@ -24,12 +22,6 @@ impl ReplicaLog {
     pub(super) fn entry_to_send(&self, frame: Frame) -> ReplicaEntry {
         let bucket = &self.shared.bucket;
         let frame = bucket.without_erased(&frame).unwrap_or(frame);
-        if mutant!(bucket.io, mask_chosen_again) && frame.header.kind.has_events() {
-            let (FrameHeader { index, term, prev_crc, .. }, mut bytes) = (frame.header, Vec::new());
-            let position = FramePosition { index, term, prev_crc, offset: frame.offset };
-            frame::append(&frame.entry(), position, &mut bytes);
-            return ReplicaEntry::from_checked_frame((index, term), bytes.into());
-        }
         ReplicaEntry::from_stored(&frame)
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, mutant, site};
+use sierradb_io::{DiskError, File, site};
 
 use super::entry::ReplicaEntry;
 use super::log::ReplicaLog;
@@ -326,9 +326,7 @@ impl Mender {
         // Redact the copied entries before writing them, because the sending node may not have redacted the same events
         // as this node.
         let mut frames = Bytes::from(std::mem::take(&mut self.pending));
-        if !mutant!(io, mend_restores_content) {
-            frames = shared.bucket.stored_without_erased(frames);
-        }
+        frames = shared.bucket.stored_without_erased(frames);
         let has_filler = frame::decode_all(&frames).any(|frame| filler_len(&frame) > 0);
         let segments = &shared.bucket.segment_set;
         let _pause = if has_filler { segments.purge_tags(self.file.number).await? } else { None };

@@ -120,10 +120,8 @@ impl ReplicaWriter {
         let is_cut = orders.iter().any(|(order, _)| order.cut_from.is_some());
         for (order, packed) in orders {
             if order.clears_damage {
-                if !mutant!(self.io, repair_not_noted) {
-                    let slots = &mut self.writer.log.slots;
-                    slots.save_both_slots(|state| state.flags |= FLAG_REPAIRING).await?;
-                }
+                let slots = &mut self.writer.log.slots;
+                slots.save_both_slots(|state| state.flags |= FLAG_REPAIRING).await?;
                 if self.writer.log.slots.current().has_change_after(self.writer.last_index()) {
                     self.writer.log.slots.save_both_slots(PersistentState::revert_change).await?;
                 }
@@ -145,9 +143,7 @@ impl ReplicaWriter {
             }
             if let Some(index) = order.cut_from {
                 self.truncate(index).await?;
-                if self.writer.log.slots.current().has_change_after(index - 1)
-                    && !mutant!(self.io, cut_change_kept)
-                {
+                if self.writer.log.slots.current().has_change_after(index - 1) {
                     self.io.mark(site!("replica.change_cut"));
                     self.writer.log.slots.save_both_slots(PersistentState::revert_change).await?;
                 }
@@ -358,10 +354,8 @@ impl ReplicaWriter {
             let is_long = next_start.is_some_and(|next| end.saturating_sub(next) > MAX_BATCH_BYTES);
             if is_last || is_long {
                 let file = &of.file.raw;
-                if !mutant!(self.io, skip_zero_fill) {
-                    file.zero_range(start, end - start).await?;
-                    file.sync_data().await?;
-                }
+                file.zero_range(start, end - start).await?;
+                file.sync_data().await?;
                 end = left.peek().map_or(0, |(_, next)| next.end_offset());
             }
         }
@@ -421,7 +415,7 @@ impl ReplicaWriter {
     /// replace it, and the log must then continue in the previous segment.
     async fn undo_roll_if_fits(&mut self, stored_len: u64) -> Result<(), WriteFailure> {
         let active = self.writer.log.active;
-        if active.end().end_offset != FIRST_FRAME_OFFSET || mutant!(self.io, boundary_kept) {
+        if active.end().end_offset != FIRST_FRAME_OFFSET {
             return Ok(());
         }
         let Some((segment, end_offset)) = self.previous_segment().await? else { return Ok(()) };

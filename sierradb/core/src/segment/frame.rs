@@ -24,7 +24,6 @@
 use std::borrow::Cow;
 
 use bytes::{Buf, BufMut, Bytes};
-use sierradb_io::{Io, MutantFlag, mutant_flag};
 
 use super::mask;
 
@@ -291,11 +290,6 @@ impl FrameHeader {
 /// # Errors
 /// [`FrameError`] for the first check that fails: input length, magic, checksum, version, kind, other fields.
 pub(crate) fn decode_header(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
-    decode_header_with(bytes, Bugs::default())
-}
-
-/// Like [`decode_header`], for the readers in which the simulator can plant a bug.
-pub(crate) fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader, FrameError> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
         return Err(FrameError::too_short(FRAME_HEADER_LEN, bytes.len()));
     };
@@ -305,7 +299,7 @@ pub(crate) fn decode_header_with(bytes: &[u8], bugs: Bugs) -> Result<FrameHeader
         return Err(FrameError::Magic { found: magic });
     }
     let (header_crc, actual) = (fields.get_u32_le(), crc32c::crc32c(fields));
-    if header_crc != actual && !bugs.no_header_crc.is_on() {
+    if header_crc != actual {
         return Err(FrameError::HeaderChecksum { stored: header_crc, actual });
     }
     let (body_crc, body_len, prev_crc) =
@@ -402,20 +396,10 @@ pub(crate) fn decode_all(bytes: &Bytes) -> impl Iterator<Item = Frame> {
 /// As [`decode`].
 pub(crate) fn decode_body(
     header: FrameHeader,
-    bytes: Bytes,
-    offset: u64,
-) -> Result<Frame, FrameError> {
-    decode_body_with(header, bytes, offset, Bugs::default())
-}
-
-/// Like [`decode_body`], for the readers in which the simulator can plant a bug.
-pub(crate) fn decode_body_with(
-    header: FrameHeader,
     mut bytes: Bytes,
     offset: u64,
-    bugs: Bugs,
 ) -> Result<Frame, FrameError> {
-    let body = match checked_body(&header, &bytes, bugs)? {
+    let body = match checked_body(&header, &bytes)? {
         Cow::Owned(plain) => Bytes::from(plain),
         Cow::Borrowed(stored) => {
             let body_end = FRAME_HEADER_LEN + stored.len();
@@ -432,7 +416,6 @@ pub(crate) fn decode_body_with(
 pub(crate) fn checked_body<'a>(
     header: &FrameHeader,
     bytes: &'a [u8],
-    bugs: Bugs,
 ) -> Result<Cow<'a, [u8]>, FrameError> {
     let short = || FrameError::Short { needed: header.frame_len(), available: bytes.len() };
     let body_len = usize::try_from(header.body_len).map_err(|_| short())?;
@@ -441,12 +424,10 @@ pub(crate) fn checked_body<'a>(
     let (stored, rest) = rest.split_at_checked(body_len).ok_or_else(short)?;
     let found = rest.get(..pad.len()).ok_or_else(short)?;
     let body = unmask_body(header, stored);
-    if !bugs.no_body_crc.is_on() {
-        // A corrupt body is more serious than corrupt padding, so it is reported first.
-        check_body(&body, header.body_crc)?;
-        if found != pad {
-            return Err(FrameError::Pad { expected: pad, found: Bytes::copy_from_slice(found) });
-        }
+    // A corrupt body is more serious than corrupt padding, so it is reported first.
+    check_body(&body, header.body_crc)?;
+    if found != pad {
+        return Err(FrameError::Pad { expected: pad, found: Bytes::copy_from_slice(found) });
     }
     Ok(body)
 }
@@ -458,22 +439,6 @@ fn unmask_body<'a>(header: &FrameHeader, stored: &'a [u8]) -> Cow<'a, [u8]> {
             let mut plain = stored.to_vec();
             mask::apply(pattern, &mut plain);
             Cow::Owned(plain)
-        }
-    }
-}
-
-/// Deliberate bugs in the decoder. Without the feature `mutants`, this is zero-sized and all are off.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    no_header_crc: MutantFlag,
-    no_body_crc: MutantFlag,
-}
-
-impl Bugs {
-    pub(crate) fn from_io(io: &Io) -> Self {
-        Self {
-            no_header_crc: mutant_flag!(io, no_header_crc),
-            no_body_crc: mutant_flag!(io, no_body_crc),
         }
     }
 }

@@ -27,7 +27,6 @@ const SINGLE_READ_LEN: usize = 4096;
 pub(crate) struct FrameReader {
     window: ScanBuffer,
     segment: ActiveSegment,
-    bugs: frame::Bugs,
     /// Whether a redaction may overwrite frames during the scan.
     may_change: bool,
 }
@@ -43,7 +42,7 @@ impl FrameReader {
         segment: ActiveSegment,
     ) -> Result<Self, DiskError> {
         let window = ScanBuffer::open(file).await?;
-        Ok(Self { window, segment, bugs: frame::Bugs::default(), may_change: true })
+        Ok(Self { window, segment, may_change: true })
     }
 
     /// Declares that nothing changes the file during the scan, so that an invalid frame is not read a second time.
@@ -58,9 +57,6 @@ impl FrameReader {
     }
 
     #[must_use]
-    pub(crate) fn with_bugs(self, bugs: frame::Bugs) -> Self {
-        Self { bugs, ..self }
-    }
 
     /// Returns the next frame, or `None` if the reader is exactly at the end of the file. An error does not advance the
     /// reader.
@@ -70,8 +66,7 @@ impl FrameReader {
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, ScanError> {
         let Some(header) = self.load().await? else { return Ok(None) };
         let offset = self.segment.end().end_offset;
-        let frame =
-            frame::decode_body_with(header, self.window.buffered_bytes(offset), offset, self.bugs);
+        let frame = frame::decode_body(header, self.window.buffered_bytes(offset), offset);
         let frame =
             frame.map_err(|cause| self.bad_range_error(header.frame_len(), cause.into()))?;
         self.segment
@@ -91,7 +86,7 @@ impl FrameReader {
             return Ok(None);
         }
         self.window.load(offset, FRAME_HEADER_LEN).await?;
-        let header = frame::decode_header_with(self.window.buffered(offset), self.bugs);
+        let header = frame::decode_header(self.window.buffered(offset));
         let header = header.map_err(|cause| self.bad_frame_error(cause.into()))?;
         let frame_len = header.frame_len();
         let left = self.window.len().saturating_sub(offset);
@@ -104,7 +99,7 @@ impl FrameReader {
         // have changed it between the reads.
         if self.may_change
             && self.window.spans_reads(offset)
-            && frame::checked_body(&header, self.window.buffered(offset), self.bugs).is_err()
+            && frame::checked_body(&header, self.window.buffered(offset)).is_err()
         {
             self.window.clear();
             self.window.load(offset, want).await?;
@@ -140,12 +135,12 @@ impl FrameReader {
         if bytes.len() < FRAME_HEADER_LEN {
             return Ok(None);
         }
-        let header = frame::decode_header_with(bytes, self.bugs)
-            .map_err(|cause| self.bad_frame_error(cause.into()))?;
+        let header =
+            frame::decode_header(bytes).map_err(|cause| self.bad_frame_error(cause.into()))?;
         if usize::try_from(header.frame_len()).map_or(true, |len| bytes.len() < len) {
             return Ok(None);
         }
-        let body = frame::checked_body(&header, bytes, self.bugs);
+        let body = frame::checked_body(&header, bytes);
         let body = body.map_err(|cause| self.bad_range_error(header.frame_len(), cause.into()))?;
         if let Err(cause) = self.segment.try_advance(&header, offset) {
             return Err(self.bad_frame_error(cause.into()));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DirLock, DiskErrorKind, Entry, Io, mutant};
+use sierradb_io::{DirLock, DiskErrorKind, Entry, Io};
 
 use crate::base::error::OpenError;
 use crate::base::limits::{LOCK_RETRY_INTERVAL, LOCK_TIMEOUT};
@@ -32,9 +32,7 @@ pub(super) async fn create_database(
             return Err(OpenError::Manifest { dir: dir.to_owned(), cause });
         }
     }
-    if io.disk().list(dir).await?.iter().any(|entry| entry.name == STAGING_NAME)
-        && !mutant!(io, staging_directory_ignored)
-    {
+    if io.disk().list(dir).await?.iter().any(|entry| entry.name == STAGING_NAME) {
         return Err(OpenError::Restoring { dir: dir.to_owned() });
     }
     if log_ends::has_records(io, dir).await? {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, mutant, mutant_flag, site};
+use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, site};
 
-use crate::append::admission::{self, Admission, AdmissionLimits};
+use crate::append::admission::{Admission, AdmissionLimits};
 use crate::append::planner::{PlanStart, Planner};
 use crate::append::salts::SaltGenerator;
 use crate::base::feed::Feed;
@@ -58,8 +58,8 @@ impl BucketLauncher {
         let RecoveredBucket { segment_set, removals, start, health, log, replica } = recovered;
         let (io, id) = (&self.io, segment_set.bucket_id());
         let last_append_time_ns = start.last_append_time_ns;
-        let mut admission = Admission::new(id, self.limits, self.planner(id, start), health);
-        admission.bugs = admission::Bugs::from_io(io);
+        let admission = Admission::new(id, self.limits, self.planner(id, start), health);
+
         let (feed, wake) = (self.feed.clone(), self.maintenance.of(id));
         let reserve = Arc::clone(&self.reserve);
         let mut bucket =
@@ -105,19 +105,13 @@ impl BucketLauncher {
     fn planner(&self, id: u16, start: PlanStart) -> Planner {
         let (io, settings) = (&self.io, &self.settings);
         let mut planner = Planner::new(id, settings.bucket_count, settings.hash_seed, start);
-        if !mutant!(io, clock_per_bucket) {
-            planner.share_clock(&self.feed.clock);
-        }
+        planner.share_clock(&self.feed.clock);
         if io.knob(site!("planner.salts"), 1, 0) > 0 {
             planner.salts = Some(SaltGenerator::new(io.clone(), Arc::clone(&self.feed)));
         }
         let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
         planner.set_head_limit(io.knob(site!("planner.kept_heads"), kept_heads, 1));
-        planner.bugs.identity.ignores_metadata = mutant_flag!(io, metadata_not_compared);
-        planner.bugs.identity.ignores_rest = mutant_flag!(io, rest_not_compared);
-        planner.bugs.identity.compares_salt = mutant_flag!(io, salt_compared);
-        planner.bugs.conditions = crate::append::planner::conditions::Bugs::from_io(io);
-        planner.bugs.evicts_in_flight = mutant_flag!(io, open_heads_forgotten);
+
         planner
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::sync::Arc;
 
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 use sierradb_protocol::PartitionId;
 
 use super::database::Database;
@@ -121,10 +121,7 @@ impl Database {
             let mut reader = LogReader::new(set, &cursors, max_read_bytes);
             let following = reader.next_frame(&mut cursors).await.ok()?;
             let mut log = Log { reader, head: None, following };
-            let mut head = log.advance(&mut cursors).await.ok()?;
-            if mutant!(io, log_merge_starts_unsorted) {
-                head = head.map(|(_, id)| (0, id));
-            }
+            let head = log.advance(&mut cursors).await.ok()?;
             heads.extend(head.map(|(time_ns, id)| Reverse((time_ns, id, logs.len()))));
             logs.push(log);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 use sierradb_protocol::PartitionId;
 
 use super::database::Database;
@@ -91,9 +91,7 @@ impl Database {
         let bucket = Arc::clone(&*bucket.ok_or(ReadError::NoLeader { bucket_id })?);
         self.raise_order_clock(time_ns);
         let close = async {
-            if !mutant!(store.io, in_flight_ignored) {
-                bucket.wait_for_in_flight(term).await?;
-            }
+            bucket.wait_for_in_flight(term).await?;
             match term {
                 Some(term) => self.renew_lease(&bucket, time_ns, term).await,
                 None => Ok(()),
@@ -121,7 +119,7 @@ impl Database {
         let io = &self.store.io;
         let _turn = bucket.times.tick_turn.lock().await;
         let lease_end_ns = bucket.times.newest_entry.load(Ordering::Acquire) + ORDER_LEASE_NS;
-        if time_ns <= lease_end_ns || mutant!(io, closed_without_tick) {
+        if time_ns <= lease_end_ns {
             return Ok(());
         }
         io.mark(site!("order.tick"));

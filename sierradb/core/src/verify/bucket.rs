@@ -531,6 +531,6 @@ impl<'a> BucketCheck<'a> {
             noted: self.noted,
             unreadable: OnUnreadable::Corrupt,
         };
-        evidence.classify(self.io, segment, expected, later).await
+        evidence.classify(segment, expected, later).await
     }
 }

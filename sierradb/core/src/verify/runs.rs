@@ -76,7 +76,7 @@ async fn compare(
 ) -> Result<(), MergeError> {
     Run::open(io.disk(), dir, span, sealed, no_cache()).await?;
     let file = io.disk().open(&dir.join(span.file_name()), OpenOptions::READ).await?;
-    merge(io, sealed, span, &mut ComparingOutput::new(file)).await
+    merge(sealed, span, &mut ComparingOutput::new(file)).await
 }
 
 /// An output that compares pages with an existing file instead of writing them.

@@ -4,7 +4,6 @@
 //! become visible together, so the first event that a search has not examined decides.
 
 use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
-use sierradb_io::{Io, mutant};
 use sierradb_protocol::PartitionId;
 use tokio::sync::SemaphorePermit;
 
@@ -15,7 +14,6 @@ use crate::base::knobs::{SUBSCRIPTION_BATCH_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 /// it returns all matches of this one transaction from the start of `range` on, even beyond the limits and the end of
 /// `range`. The size limit of transactions then bounds the result. `has_more` can also count events after `range`.
 pub(crate) async fn search_transactions(
-    io: &Io,
     store: &Store,
     partition: PartitionId,
     search: &Search,
@@ -24,7 +22,7 @@ pub(crate) async fn search_transactions(
     let mut permit = None;
     // The second attempt has a permit, so it is the last.
     loop {
-        if let Some(found) = try_search(io, store, partition, search, range, permit).await? {
+        if let Some(found) = try_search(store, partition, search, range, permit).await? {
             return Ok(found);
         }
         permit =
@@ -34,7 +32,6 @@ pub(crate) async fn search_transactions(
 
 /// Returns `None` if the matches outgrow a batch and no permit is free, so that the caller waits without holding them.
 async fn try_search<'a>(
-    io: &Io,
     store: &'a Store,
     partition: PartitionId,
     search: &Search,
@@ -46,8 +43,7 @@ async fn try_search<'a>(
         return Ok(Some(found));
     };
     let is_at_log_end = !found.has_more && found.next <= range.end;
-    if is_at_log_end || (found.events.len() < range.max_events && mutant!(io, short_search_splits))
-    {
+    if is_at_log_end {
         return Ok(Some(found));
     }
     let is_other = |event: &EventRecord| event.transaction_id != last_id;

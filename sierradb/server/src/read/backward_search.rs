@@ -6,7 +6,6 @@
 //! logarithmic in the distance to the next match.
 
 use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search, TimedEvent};
-use sierradb_io::mutant;
 use sierradb_protocol::{PartitionId, Position};
 
 use super::plan::ReadContext;
@@ -70,9 +69,7 @@ impl<'a> BackwardSearch<'a> {
         let start = end - len;
         let range = ReadRange { end: end - 1, max_bytes, ..ReadRange::from(start, max_events) };
         let found = match self.search_range(range).await {
-            Ok(found) if found.next >= end || mutant!(self.reader.io, partial_span_returned) => {
-                found
-            }
+            Ok(found) if found.next >= end => found,
             // Bisection also finds the readable events that are newer than a corrupt one.
             Ok(_) | Err(ReadError::Damaged { .. }) if len > 1 => {
                 (self.dense_from, self.span) = (start, Some(len / 2));

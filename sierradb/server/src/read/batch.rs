@@ -51,8 +51,7 @@ pub(crate) async fn read_batch(
             (batch, next)
         };
         let trimmed = (next - source.next).saturating_sub(batch.events.len() as u64);
-        let trimmed =
-            if trimmed > 0 && mutant!(reader.io, trimmed_not_reported) { 0 } else { trimmed };
+
         return Ok(SourceBatch { events: batch.events, next, has_more: batch.has_more, trimmed });
     };
 
@@ -71,7 +70,7 @@ pub(super) async fn read_transactions(
 ) -> Result<SourceBatch, ReadError> {
     let range = ReadRange { max_bytes, ..ReadRange::from(source.next, max_events) };
     let Matches { events, next, has_more, trimmed, .. } =
-        search_transactions(&reader.io, &reader.database, source.partition, search, range).await?;
+        search_transactions(&reader.database, source.partition, search, range).await?;
     Ok(SourceBatch { events, next: next.max(source.next), has_more, trimmed })
 }
 

@@ -296,9 +296,9 @@ impl OrderedRead<'_> {
             };
             return Ok(PartitionBatch { events, read_to, trimmed: 0 });
         };
-        let ReadContext { io, database, .. } = self.reader;
+        let ReadContext { database, .. } = self.reader;
         let found = match self.plan.is_whole {
-            true => Box::pin(search_transactions(io, database, partition, search, range)).await?,
+            true => Box::pin(search_transactions(database, partition, search, range)).await?,
             false => Box::pin(search_partition(self.reader, partition, search, range)).await?,
         };
         let events = found.append_times_ns.into_iter().zip(found.events).collect();

@@ -6,7 +6,6 @@ use bytes::BytesMut;
 use sierradb::{
     Direction, EventRef, EventVisitor, Immediate, ReadError, ReadRange, Subject, Visited,
 };
-use sierradb_io::{MutantFlag, mutant};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_scan_ahead};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
@@ -64,10 +63,6 @@ pub(crate) struct Scan {
     /// The event fields selected with `FIELDS`, or `None` to write each event as a full map.
     pub(crate) fields: Option<FieldList>,
     pub(crate) dialect: Dialect,
-    /// Deliberate bug: a truncated reply reports `has_more` as false.
-    pub(crate) ends_early: MutantFlag,
-    /// Deliberate bug: the reply omits the count of trimmed events.
-    pub(crate) hides_trimmed: MutantFlag,
 }
 
 impl Scan {
@@ -86,7 +81,7 @@ impl Scan {
 
     /// Runs the scan, encoding the reply as events are read.
     pub(crate) async fn run(&self, meter: &mut ReplyBudget) -> Result<BytesMut, ReadError> {
-        let Self { database, source, range, fields, dialect, ends_early, .. } = self;
+        let Self { database, source, range, fields, dialect } = self;
         let (range, dialect) = (*range, *dialect);
         let mut bytes = BytesMut::new();
         let is_stream = matches!(source, Source::Stream(..));
@@ -96,7 +91,7 @@ impl Scan {
         // first, and repeats the read with it if the result is empty. A partition scan is repeated if the database's
         // first trim happened during it.
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
-        let mut visited = loop {
+        let visited = loop {
             if needs_end {
                 end = Box::pin(self.end_position()).await?;
                 if is_stream && end <= range.start {
@@ -120,9 +115,8 @@ impl Scan {
             writer = ScanEncoder::new(&mut bytes, *fields, dialect, is_stream, meter);
         };
         let trimmed = count_trimmed(range, end, writer.seen.clone(), &visited);
-        visited.has_more &= !ends_early.is_on();
-        writer
-            .finish(&visited, if trimmed > 0 && self.hides_trimmed.is_on() { 0 } else { trimmed });
+
+        writer.finish(&visited, trimmed);
         let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
         if is_beyond && let Some(ahead) = source.check_past_end(database, range.start).await {
             return Ok(encode_reply(dialect, |sink| write_scan_ahead(sink, ahead.end)));
@@ -163,9 +157,9 @@ pub(crate) fn scan_from_cache(
         {
             Err(0)
         }
-        Immediate::Done(mut visited) => {
+        Immediate::Done(visited) => {
             let trimmed = count_trimmed(range, 0, writer.seen.clone(), &visited);
-            visited.has_more &= !mutant!(reader.io, scan_ends_early);
+
             writer.finish(&visited, trimmed);
             if meter.is_exhausted() { Err(most) } else { Ok(bytes) }
         }

@@ -24,7 +24,7 @@ pub(crate) async fn resolve_streams(
         let partition = database.partition_of_key(source.partition_key.unwrap_or_else(default));
         let start = match start {
             Some(version) if mutant!(io, resume_plus_one) => Some(version + 1),
-            Some(version) if mutant!(io, resume_minus_one) => Some(version.saturating_sub(1)),
+
             start => start,
         };
         starts.push((partition, Subject::Stream(source.stream_id.detached()), start));

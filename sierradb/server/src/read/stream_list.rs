@@ -6,7 +6,7 @@ use sierradb::{
     EventBatch, EventRef, EventVisitor, Filter, Matches, ReadError, ReadRange, Search, Selector,
     Subject,
 };
-use sierradb_io::{MutantFlag, mutant, mutant_flag};
+use sierradb_io::mutant;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::EStreams;
 use sierradb_protocol::reply::{write_listed_stream, write_stream_page_head};
@@ -36,9 +36,6 @@ struct StreamLister<'a> {
     searched: Option<PartitionId>,
     /// The partition at which the page stopped early, if any.
     stopped_at: Option<usize>,
-    /// Enables a deliberate bug for the simulator to detect: streams that do not fit in this page are skipped instead
-    /// of being left for the next page.
-    skips_streams: MutantFlag,
 }
 
 impl<'a> StreamLister<'a> {
@@ -53,7 +50,6 @@ impl<'a> StreamLister<'a> {
             scanned_bytes: 0,
             searched: None,
             stopped_at: None,
-            skips_streams: MutantFlag::default(),
         }
     }
 
@@ -103,9 +99,6 @@ impl EventVisitor for StreamLister<'_> {
 
     fn event(&mut self, event: &EventRef<'_>) {
         if self.is_full() {
-            if self.skips_streams.is_on() {
-                self.next = event.partition_sequence + 1;
-            }
             return; // the next page starts with this event
         }
         self.next = event.partition_sequence + 1;
@@ -139,7 +132,6 @@ pub(crate) async fn list_streams(
     let filter = selector.map(Filter::from).unwrap_or_default().without_payload();
     let search = Search::new(filter).only_first_events();
     let mut listing = StreamLister::new(prefix.unwrap_or_default(), count, &mut page);
-    listing.skips_streams = mutant_flag!(reader.io, listed_stream_lost);
     let (mut cut, mut meter) = (None, ReplyBudget::new(reader.output.clone(), None));
     for (turn, next) in next.iter_mut().enumerate().skip(first) {
         let partition = PartitionId::new(u16::try_from(turn).unwrap_or(u16::MAX));

@@ -101,8 +101,7 @@ impl UnorderedRead<'_> {
     ) -> Result<(bool, Vec<StartPastEnd>), Refusal> {
         let Self { reader, plan, .. } = *self;
         let (io, feed) = (&reader.io, reader.database.local().watch_all());
-        let block_ms =
-            plan.block_ms.map(|ms| if mutant!(io, block_ends_early) { ms.div_ceil(2) } else { ms });
+        let block_ms = plan.block_ms;
         let _blocked = block_ms.map(|_| reader.metrics.track_blocked());
         let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
         let (is_search, mut is_first, mut ahead) = (plan.search.is_some(), true, Vec::new());
@@ -142,9 +141,6 @@ impl UnorderedRead<'_> {
             // The timeout covers only the wait. Cancelling a read would lose events, because reading advances the
             // positions.
             match time_left(io, wait, plan.received).filter(|_| is_empty && plan.count > 0) {
-                Some(_) if is_search && mutant!(io, filtered_read_polls) => {
-                    io.sleep(std::time::Duration::from_secs(1)).await;
-                }
                 Some(left)
                     if wait_with_timeout(reader, sources, left)
                         .await

@@ -43,7 +43,6 @@ impl Bucket {
             lost: self.lost.clone(),
             reachable: &reachable,
             zones: self.zones.as_ref(),
-            bugs: DeliberateBugs::default(),
         };
         situation.decide()
     }

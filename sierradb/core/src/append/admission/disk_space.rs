@@ -29,8 +29,7 @@ impl Admission {
         let health_error = self.health.append_error(self.bucket_id);
         let refusal = health_error.or_else(|| self.space.quorum_refusal.clone())?;
         let is_full = matches!(refusal, AppendError::DiskFull { .. });
-        let is_admitted =
-            is_full && self.space.may_use_reserve(transaction) && !self.bugs.refuses_notes.is_on();
+        let is_admitted = is_full && self.space.may_use_reserve(transaction);
         (!is_admitted).then_some(refusal)
     }
 

@@ -29,8 +29,11 @@ impl Admission {
         // Entries before the first in-flight one are already synced and are being acknowledged.
         let after = self.in_flight.front().map_or(u64::MAX, |first| first.index - 1);
         if !self.in_flight.is_empty() {
-            let begun_index = if self.bugs.hides_unknown.is_on() { 0 } else { self.begun_index };
-            let ending = CommitFailure::Poisoned { begun_index, cause: cause.to_owned(), at: now };
+            let ending = CommitFailure::Poisoned {
+                begun_index: self.begun_index,
+                cause: cause.to_owned(),
+                at: now,
+            };
             self.commits.fail_after(after, ending, &mut answers.wakers);
         }
         self.in_flight.clear();

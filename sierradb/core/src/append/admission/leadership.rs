@@ -14,9 +14,7 @@ impl Admission {
     pub(crate) fn require_leader(&self, term: Option<u64>) -> Result<(), AppendError> {
         let is_here = match (self.leading, term) {
             (Leadership::Standalone, _) => true,
-            (Leadership::Leader(leading), Some(term)) => {
-                leading == term || self.bugs.ignores_term.is_on()
-            }
+            (Leadership::Leader(leading), Some(term)) => leading == term,
             (Leadership::Leader(_), None) | (Leadership::NotLeader, _) => false,
         };
         is_here.then_some(()).ok_or(AppendError::NotLeader { bucket_id: self.bucket_id })
@@ -70,10 +68,6 @@ impl Admission {
         let refusal = AppendError::NotLeader { bucket_id };
         let cause = "this node no longer leads the bucket".to_owned();
         let unknown = AppendError::OutcomeUnknown { bucket_id, waited: Duration::ZERO, cause };
-        if self.bugs.acks_deposed.is_on() {
-            let last = self.in_flight.back().map_or(0, |last| last.index);
-            self.commits.commit(last, &mut answers.wakers);
-        }
         let after = self.planner.committed_index();
         let failure = CommitFailure::Refused(unknown.clone());
         self.commits.fail_after(after, failure, &mut answers.wakers);

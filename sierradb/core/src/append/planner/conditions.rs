@@ -8,7 +8,6 @@
 //!
 //! Later appends to the partition wait behind a waiting transaction, so the part of the log that is left to check shrinks.
 
-use sierradb_io::{Io, MutantFlag, mutant_flag};
 use sierradb_protocol::{Condition, Key, Selector};
 
 use super::{PlanAttempt, PlanOutcome, Planner, check_key, check_version};
@@ -21,7 +20,7 @@ pub(crate) struct ConditionSearch {
     pub(crate) selector: Selector,
     /// The transaction's partition key, to which the search is limited. It is the same for all conditions of the
     /// transaction.
-    pub(crate) key: Option<Key>,
+    pub(crate) key: Key,
     /// The sequence at which the search starts. No earlier event violates the condition.
     pub(crate) start: u64,
 }
@@ -33,26 +32,6 @@ pub(crate) enum SearchOutcome {
     Match(u64),
     /// No event before this sequence breaks the condition.
     ClearUntil(u64),
-}
-
-/// Switches for deliberate bugs in condition checks, which the simulator must detect.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    ignores_tags_in_flight: MutantFlag,
-    pub(super) checks_repeats: MutantFlag,
-    counts_other_keys: MutantFlag,
-    ignores_later_commits: MutantFlag,
-}
-
-impl Bugs {
-    pub(crate) fn from_io(io: &Io) -> Self {
-        Self {
-            ignores_tags_in_flight: mutant_flag!(io, tags_in_flight_unseen),
-            checks_repeats: mutant_flag!(io, repeat_checked_again),
-            counts_other_keys: mutant_flag!(io, other_key_counts),
-            ignores_later_commits: mutant_flag!(io, commit_during_check_missed),
-        }
-    }
 }
 
 impl Planner {
@@ -114,7 +93,7 @@ impl Planner {
         selector: &Selector,
         from: u64,
     ) -> Result<u64, PlanOutcome> {
-        let (partition, bugs) = (attempt.partition, self.bugs.conditions);
+        let partition = attempt.partition;
         let end = attempt.view.committed_end(partition);
         let start = match attempt.facts.and_then(|facts| facts.searches.get(&nth)) {
             Some(&SearchOutcome::Match(sequence)) => {
@@ -122,15 +101,13 @@ impl Planner {
                 let error = AppendError::ConditionFailed { partition_id, sequence, matched, from };
                 return Err(PlanOutcome::Reply(Err(error)));
             }
-            Some(SearchOutcome::ClearUntil(_)) if bugs.ignores_later_commits.is_on() => {
-                return Ok(u64::MAX);
-            }
+
             Some(&SearchOutcome::ClearUntil(sequence)) => sequence.max(from),
             None => from,
         };
         let lacks = |hash| attempt.view.live_lacks_tag(partition, hash, start..end);
         if start < end && !self.tag_hashes(partition.get(), selector).any(lacks) {
-            let key = (!bugs.counts_other_keys.is_on()).then(|| attempt.transaction.key());
+            let key = attempt.transaction.key();
             let need = ConditionSearch { selector: selector.clone(), key, start };
             attempt.lookup_mut().searches.insert(nth, need);
         }
@@ -143,9 +120,8 @@ impl Planner {
         selector: &Selector,
         start: u64,
     ) -> bool {
-        let is_blind = self.bugs.conditions.ignores_tags_in_flight.is_on();
         let is_in_flight =
-            |hash| !is_blind && self.overlay.last_with_tag(hash).is_some_and(|last| last >= start);
+            |hash| self.overlay.last_with_tag(hash).is_some_and(|last| last >= start);
         start < self.next_sequence(attempt.partition)
             && self.tag_hashes(attempt.partition.get(), selector).all(is_in_flight)
     }

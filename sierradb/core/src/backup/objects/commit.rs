@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sierradb_io::{ObjectError, Precondition, mutant};
+use sierradb_io::{ObjectError, Precondition};
 
 use super::ObjectMirror;
 use super::pieces::{BUCKETS, ListName, Pieces, parse_epoch};
@@ -192,10 +192,7 @@ impl ObjectMirror {
         &self,
         catalog: &Catalog,
     ) -> Result<(), BackupError> {
-        let mut tag = self.state().tag.clone();
-        if mutant!(self.io, catalog_put_unconditional) {
-            tag = self.fetch_catalog(CATALOG_NAME).await?.tag;
-        }
+        let tag = self.state().tag.clone();
         let tag = self.replace_catalog(CATALOG_NAME, tag, catalog).await?;
         let tag = tag.ok_or_else(|| self.superseded_error())?;
         self.state().tag = Some(tag);
@@ -208,9 +205,6 @@ impl ObjectMirror {
         &self,
         catalog: &Catalog,
     ) -> Result<(), BackupError> {
-        if mutant!(self.io, pieces_deleted_before_catalog) {
-            self.delete_unlisted().await?;
-        }
         self.store_both_catalogs(catalog).await?;
         self.delete_unlisted().await
     }
@@ -241,10 +235,7 @@ impl ObjectMirror {
         let mut obsolete = BTreeSet::new();
         for (key, _) in self.objects.list(BUCKETS, usize::MAX).await? {
             let is_known = swept.contains(&key) || self.state().uploaded.contains(&key);
-            let is_obsolete = match parse_epoch(&key) {
-                Some(earlier) if earlier < epoch => !mutant!(self.io, replaced_pieces_kept),
-                Some(_) | None => is_known,
-            };
+            let is_obsolete = is_known || parse_epoch(&key).is_some_and(|it| it < epoch);
             if is_obsolete && !listed.contains(&key) {
                 obsolete.insert(key);
             }

@@ -93,7 +93,7 @@ impl<'a> SplitLog<'a> {
         removal: Option<&Removal>,
     ) -> Result<(), BackupError> {
         let note = NewEventRef { stream_version: self.removed.notes, ..note };
-        self.removed.apply(removal, self.next_note_sequence, Default::default());
+        self.removed.apply(removal, self.next_note_sequence);
         self.push_note(self.note_key(), time_ns, note).await
     }
 

@@ -1,7 +1,5 @@
 //! Decides which new buckets get each note of an old bucket. A copied note keeps its id, its times and its content.
 
-use sierradb_io::mutant;
-
 use super::{SplitShape, SplitWriter};
 use crate::backup::{BackupError, LogPlace};
 use crate::base::event::PLACEHOLDER_NAME;
@@ -61,8 +59,7 @@ impl SplitWriter<'_, '_> {
         let (removal, time_ns) = (Removal::decode(note.name, note.payload), self.time_ns);
         match &removal {
             Some(Removal::Erase(targets) | Removal::Trim(targets) | Removal::Restore(targets)) => {
-                let stays = mutant!(self.io, split_leaves_removals_behind);
-                let part = self.log_for(if stays { 0 } else { targets.partition.get() });
+                let part = self.log_for(targets.partition.get());
                 part.push_removal(time_ns, note, removal.as_ref()).await
             }
             None if note.name != PLACEHOLDER_NAME.as_bytes() => Err(self.unknown_note_error(note)),
@@ -70,9 +67,6 @@ impl SplitWriter<'_, '_> {
             Some(Removal::Elapsed { .. }) | None => {
                 for part in &mut self.parts {
                     part.push_removal(time_ns, note, removal.as_ref()).await?;
-                    if mutant!(self.io, split_keeps_elapsed_in_one_bucket) {
-                        break;
-                    }
                 }
                 Ok(())
             }
@@ -85,14 +79,11 @@ impl SplitWriter<'_, '_> {
             parts: self.parts.len(),
             max_transaction_bytes: self.moment.max_transaction_bytes,
         };
-        let mut payloads = self.split.groups.finish(shape).map_err(|cause| {
+        let payloads = self.split.groups.finish(shape).map_err(|cause| {
             self.unsupported_error(&format!(
                 "positions of consumer groups that cannot be divided ({cause})"
             ))
         })?;
-        if mutant!(self.io, split_swaps_group_positions) {
-            payloads.reverse();
-        }
         let stream_id = NoteStream::Progress.id();
         for (part, payloads) in self.parts.iter_mut().zip(payloads) {
             for (stream_version, payload) in (0..).zip(&payloads) {

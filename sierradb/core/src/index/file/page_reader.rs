@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use sierradb_io::{DiskError, File, Io, MutantFlag, mutant_flag};
+use sierradb_io::{DiskError, File};
 
 use super::footer::FooterError;
 use super::page::{BODY_LEN, Extent, HEADER_LEN, PAGE_LEN, PageError, PageId, Section, entries};
@@ -62,31 +62,6 @@ pub(crate) struct PageReader {
     id: FileId,
     segment_number: u64,
     count: u32,
-    pub(super) bugs: Bugs,
-}
-
-/// Switches for bugs that the simulator injects into index reads, to test that its checks detect them.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Bugs {
-    /// Injected bug: page checksums are not verified.
-    skips_checksum: MutantFlag,
-    /// Injected bug: non-blocking reads do not verify page checksums.
-    trusts_prefetched: MutantFlag,
-    /// Injected bug: lookups miss about one key in 1,000.
-    pub(super) misses: MutantFlag,
-    /// Injected bug: event lookups search only the first page.
-    pub(super) ends_early: MutantFlag,
-}
-
-impl Bugs {
-    pub(super) fn from_io(io: &Io) -> Self {
-        Self {
-            skips_checksum: mutant_flag!(io, no_index_crc),
-            trusts_prefetched: mutant_flag!(io, early_page_unverified),
-            misses: mutant_flag!(io, filter_miss),
-            ends_early: mutant_flag!(io, later_pages_missed),
-        }
-    }
 }
 
 impl PageReader {
@@ -98,7 +73,7 @@ impl PageReader {
         count: u32,
     ) -> Self {
         let id = cache.next_file_id();
-        Self { file, cache, id, segment_number, count, bugs: Bugs::default() }
+        Self { file, cache, id, segment_number, count }
     }
 
     pub(crate) fn file(&self) -> &dyn File {
@@ -116,9 +91,7 @@ impl PageReader {
             BlockLookup::Wait(_) => return None,
             BlockLookup::Load(flight) => {
                 let bytes = try_read(self.file(), u64::from(page) * PAGE_STEP, PAGE_LEN).ok()??;
-                if !self.bugs.trusts_prefetched.is_on() {
-                    self.verify(page, &bytes).ok()?;
-                }
+                self.verify(page, &bytes).ok()?;
                 flight.complete(bytes.clone());
                 bytes
             }
@@ -181,8 +154,7 @@ impl PageReader {
     }
 
     pub(crate) fn section_reader(&self, section: Section, extent: Extent) -> SectionReader {
-        let reader = SectionReader::new(self.segment_number, section, extent);
-        SectionReader { bugs: self.bugs, ..reader }
+        SectionReader::new(self.segment_number, section, extent)
     }
 
     async fn load(&self, section: Section, page: u32) -> Result<Bytes, IndexError> {
@@ -197,7 +169,7 @@ impl PageReader {
 
     fn verify(&self, page: u32, bytes: &[u8]) -> Result<(), PageError> {
         let place = PageId { segment_number: self.segment_number, page };
-        if self.bugs.skips_checksum.is_on() { Ok(()) } else { place.verify(bytes) }
+        place.verify(bytes)
     }
 }
 
@@ -220,19 +192,12 @@ pub(crate) struct SectionReader {
     left: Range<u32>,
     /// The number of pages per read.
     step: usize,
-    bugs: Bugs,
 }
 
 impl SectionReader {
     pub(crate) fn new(segment_number: u64, section: Section, extent: Extent) -> Self {
         let left = extent.first_page..extent.first_page.saturating_add(extent.pages);
-        Self {
-            segment_number,
-            section,
-            left,
-            step: SECTION_READ_PAGES.get(),
-            bugs: Bugs::default(),
-        }
+        Self { segment_number, section, left, step: SECTION_READ_PAGES.get() }
     }
 
     pub(crate) fn with_read_limit(self, pages: usize) -> Self {
@@ -261,9 +226,7 @@ impl SectionReader {
         for page in self.left.by_ref().take(count) {
             let bytes = pages.next().unwrap_or_default(); // a missing page fails verification as too short
             let place = PageId { segment_number: self.segment_number, page };
-            let verified =
-                if self.bugs.skips_checksum.is_on() { Ok(()) } else { place.verify(bytes) };
-            let found = verified.and_then(|()| entries(bytes, section));
+            let found = place.verify(bytes).and_then(|()| entries(bytes, section));
             let found = found.map_err(|fault| IndexError::Corrupt { section, page, fault })?;
             out.extend_from_slice(found);
         }

@@ -20,7 +20,7 @@ use super::entries::{decode_log_position, decode_partition, decode_stream, event
 use super::filter::Filter;
 use super::footer::{Footer, FooterError};
 use super::page::{KeyKind, PageError, Section, take};
-use super::page_reader::{Bugs, IndexError, PageReader};
+use super::page_reader::{IndexError, PageReader};
 use super::postings::{Decoder, SKIP_EVERY, SKIP_LEN, skip_entries};
 use super::sorted_pages::{SortedPages, entry_key};
 use super::tail::TailPages;
@@ -87,7 +87,6 @@ impl SealedIndex {
         cache: Arc<BlockCache>,
     ) -> Result<Self, IndexError> {
         let mut index = Self::open_from_disk(io.disk(), path, expect, cache).await?;
-        index.pages.bugs = Bugs::from_io(io);
         if mutant!(io, id_time_too_narrow) {
             index.footer.id_times.0.pop();
         }
@@ -168,13 +167,7 @@ impl SealedIndex {
     /// # Errors
     /// Fails on a corrupt page or a disk error.
     pub(crate) async fn event_offsets(&self, hash: u64) -> Result<Vec<u64>, IndexError> {
-        let (mut sorted, mut found) = (self.sorted_pages(KeyKind::Events), Vec::new());
-        if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
-            return Ok(found);
-        }
-        if self.pages.bugs.ends_early.is_on() {
-            sorted.fences = sorted.fences.get(..1).unwrap_or_default();
-        }
+        let (sorted, mut found) = (self.sorted_pages(KeyKind::Events), Vec::new());
         let keys = event_key_range(hash, self.footer.offset_bits);
         let keep = |entry: &[u8]| {
             self.to_byte_offset(entry_key(entry) ^ keys.start()).map(|it| found.push(it))
@@ -193,9 +186,6 @@ impl SealedIndex {
         hash: u64,
     ) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
         let mut found = SmallVec::new();
-        if self.pages.bugs.misses.is_on() && hash.is_multiple_of(1_000) {
-            return Ok(found);
-        }
         let keep = |entry: &[u8]| {
             found.push(decode_stream(entry, self.footer.format).1);
             Ok(())

@@ -187,9 +187,7 @@ impl<'a> FileSearch<'a> {
     }
 
     fn fall_back(&mut self, segments: &'a [Arc<SealedSegment>]) {
-        if !self.segment_set.bugs.passes_failed_run.is_on() {
-            self.segments = segments.iter();
-        }
+        self.segments = segments.iter();
     }
 }
 

@@ -14,7 +14,6 @@ use super::{DataFile, SegmentSet};
 use crate::base::error::ReadError;
 use crate::base::hash::{check_word, second_hash, stream_hash};
 use crate::base::limits::IDENTITY_PROBES;
-use crate::index::file::entries::StreamEntry;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StreamQuery<'a> {
@@ -42,12 +41,6 @@ impl SegmentSet {
         StreamQuery { partition, id, key, hash, second_hash, check }
     }
 
-    /// Returns true if the confirmation hash in `entry` proves that it belongs to the stream and partition key of
-    /// `wanted`. The caller must already have matched the main stream hash.
-    pub(crate) fn check_word_matches(&self, entry: &StreamEntry, wanted: &StreamQuery<'_>) -> bool {
-        entry.check == wanted.check || self.bugs.ignores_check_word.is_on()
-    }
-
     /// Returns the stream's partition key if the index entry `part` belongs to `stream`, or `None` on a hash collision.
     /// If all frames that it tries are unreadable, it reports the error of the frame at `version`, if given.
     pub(crate) async fn identify_stream(
@@ -56,7 +49,7 @@ impl SegmentSet {
         stream: &StreamQuery<'_>,
         version: Option<u64>,
     ) -> Result<Option<Uuid>, ReadError> {
-        if self.check_word_matches(&part.entry, stream) {
+        if part.entry.check == stream.check {
             return Ok(Some(stream.key));
         }
         Box::pin(self.identify_by_frame(part, stream, version)).await // keeps the futures of all reads small

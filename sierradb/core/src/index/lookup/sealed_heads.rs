@@ -144,7 +144,7 @@ impl SegmentSet {
             if let Some(entry) =
                 source.index.sorted_pages(KeyKind::Streams).try_last(wanted.hash, read)?
             {
-                return self.check_word_matches(&entry, wanted).then(|| entry.versions().end);
+                return (entry.check == wanted.check).then(|| entry.versions().end);
             }
         }
         Some(0)

@@ -3,7 +3,7 @@
 use roaring::RoaringTreemap;
 
 use super::sets::{EventSet, RemovedEvents};
-use super::state::{Bugs, RemovalState};
+use super::state::RemovalState;
 use crate::base::features::{Feature, Features};
 use crate::base::note::{ENABLED_PREFIX, NoteStream};
 use crate::base::removal::{Removal, Targets};
@@ -89,7 +89,7 @@ impl RemovalState {
             if note.stream_version == self.notes {
                 let sequence = frame.header.first_sequence + u64::from(note.position);
                 let removal = Removal::decode(note.name, note.payload);
-                self.apply(removal.as_ref(), sequence, Bugs::default());
+                self.apply(removal.as_ref(), sequence);
             }
         }
     }
@@ -99,7 +99,7 @@ impl RemovalState {
     /// grace period.
     pub(crate) fn skip_lost_notes(&mut self, end: u64, blank_below: u64) {
         if end > self.notes.max(blank_below) {
-            self.apply(None, self.next_sequence, Bugs::default());
+            self.apply(None, self.next_sequence);
         }
         self.notes = self.notes.max(end);
     }

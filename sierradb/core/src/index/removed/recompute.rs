@@ -1,6 +1,5 @@
 //! Checks the bitmaps of removed events against the removal records in simulation.
 
-use super::state::Bugs;
 use super::{EventSet, RemovalState};
 use crate::base::note::NoteStream;
 use crate::base::recompute::LoggedEvent;
@@ -13,7 +12,7 @@ impl RemovalState {
         let notes = log.iter().filter(|it| it.is_note && it.stream_id == stream.as_bytes());
         for note in notes.take_while(|it| it.version < self.notes) {
             let removal = Removal::decode(&note.name, &note.payload);
-            replayed.apply(removal.as_ref(), note.sequence, Bugs::default());
+            replayed.apply(removal.as_ref(), note.sequence);
         }
         // After a restart, the saved state may include records that the replica does not yet know to be committed.
         if replayed.notes == self.notes {

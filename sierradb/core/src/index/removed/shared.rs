@@ -10,7 +10,7 @@ use sierradb_protocol::PartitionId;
 use tokio::sync::Notify;
 
 use super::sets::{EventSet, RemovedEvents};
-use super::state::{Bugs, RemovalState};
+use super::state::RemovalState;
 use crate::base::event::EventRecord;
 use crate::base::removal::Removal;
 
@@ -34,7 +34,6 @@ pub(crate) struct Removals {
     rounds: AtomicU64,
     /// Notified when removal records have been applied or events have been redacted.
     pub(crate) changed: Notify,
-    bugs: Bugs,
 }
 
 impl Removals {
@@ -48,7 +47,6 @@ impl Removals {
             redacted_notes: AtomicU64::new(0),
             rounds: AtomicU64::new(0),
             changed: Notify::new(),
-            bugs: Bugs::from_io(io),
         }
     }
 
@@ -74,7 +72,7 @@ impl Removals {
         if state.notes != note.stream_version {
             return;
         }
-        state.apply(removal.as_ref(), note.partition_sequence, self.bugs);
+        state.apply(removal.as_ref(), note.partition_sequence);
         if let Some(Removal::Elapsed { .. }) = removal {
             self.aged_at.store(now.0, Ordering::Release);
         }
@@ -109,7 +107,7 @@ impl Removals {
         for note in notes {
             if state.notes == note.stream_version {
                 let removal = Removal::decode(&note.event_name, &note.payload);
-                state.apply(removal.as_ref(), note.partition_sequence, self.bugs);
+                state.apply(removal.as_ref(), note.partition_sequence);
             }
         }
     }

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb_io::{Io, MutantFlag, mutant_flag};
-
 use super::sets::{EventSet, RemovedEvents};
 use crate::base::limits::{GRACE_SAVE_INTERVAL, GRACE_STEPS, MAX_TRIM_BATCHES};
 use crate::base::removal::{Removal, RemovalStatus, Targets};
@@ -28,28 +26,10 @@ pub(crate) struct RemovalState {
     pub(super) has_lost_note: bool,
 }
 
-/// Switches for bugs that the simulator injects into the removal bitmaps, to test that its checks detect them.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Bugs {
-    /// Injected bug: trims can still be undone after their grace period.
-    restores_final: MutantFlag,
-    /// Injected bug: events stay hidden after their trim is undone.
-    keeps_stale: MutantFlag,
-}
-
-impl Bugs {
-    pub(super) fn from_io(io: &Io) -> Self {
-        Self {
-            restores_final: mutant_flag!(io, undo_restores_final),
-            keeps_stale: mutant_flag!(io, stale_bitmap_used),
-        }
-    }
-}
-
 impl RemovalState {
     /// Applies `note`, the next removal log record, whose partition sequence is `sequence`. `note` is `None` if the
     /// record was lost.
-    pub(crate) fn apply(&mut self, note: Option<&Removal>, sequence: u64, bugs: Bugs) {
+    pub(crate) fn apply(&mut self, note: Option<&Removal>, sequence: u64) {
         (self.notes, self.next_sequence) = (self.notes + 1, sequence + 1);
         let mut restored = EventSet::default();
         match note {
@@ -60,7 +40,7 @@ impl RemovalState {
             Some(Removal::Trim(targets)) => self.trim(targets),
             Some(Removal::Restore(targets)) => restored.add(targets),
             Some(Removal::Elapsed { elapsed_ms, grace_ms }) => {
-                self.advance_grace(*elapsed_ms, *grace_ms, bugs)
+                self.advance_grace(*elapsed_ms, *grace_ms)
             }
             // The lost record might have undone any trim, so undo all trims that are still in their grace period.
             None => {
@@ -70,7 +50,7 @@ impl RemovalState {
             }
         }
         if !restored.is_empty() {
-            self.restore(&restored, bugs);
+            self.restore(&restored);
         }
     }
 
@@ -89,21 +69,19 @@ impl RemovalState {
         }
     }
 
-    fn restore(&mut self, events: &EventSet, bugs: Bugs) {
+    fn restore(&mut self, events: &EventSet) {
         for (partition, sequences) in &events.0 {
             let removed = self.partition_mut(*partition);
             let restored = sequences & &removed.undoable;
             removed.undoable -= &restored;
-            if !bugs.keeps_stale.is_on() {
-                removed.trimmed -= &restored;
-            }
+            removed.trimmed -= &restored;
         }
         self.newest.subtract(events);
         self.batches.iter_mut().for_each(|(_, batch)| batch.subtract(events));
         self.batches.retain(|(_, batch)| !batch.is_empty());
     }
 
-    fn advance_grace(&mut self, elapsed_ms: u64, grace_ms: u64, bugs: Bugs) {
+    fn advance_grace(&mut self, elapsed_ms: u64, grace_ms: u64) {
         self.batches.iter_mut().for_each(|(age_ms, _)| *age_ms = age_ms.saturating_add(elapsed_ms));
         if !self.newest.is_empty() {
             let is_full = self.batches.len() >= MAX_TRIM_BATCHES;
@@ -113,9 +91,7 @@ impl RemovalState {
             self.batches.push_back((0, batch));
         }
         while let Some((_, batch)) = self.batches.pop_front_if(|(age_ms, _)| *age_ms >= grace_ms) {
-            for (partition, sequences) in
-                batch.0.into_iter().filter(|_| !bugs.restores_final.is_on())
-            {
+            for (partition, sequences) in batch.0 {
                 let removed = self.partition_mut(partition);
                 removed.undoable -= sequences;
                 removed.trimmed.optimize();

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use sierradb_io::{DiskError, Io, mutant, site};
+use sierradb_io::{DiskError, Io, site};
 
 use super::builds::{BuildGuard, covers};
 use super::file::{SecondaryFile, parse_file_name};
@@ -118,7 +118,7 @@ pub(crate) async fn delete_files(
 ) -> Result<(), DiskError> {
     for entry in io.disk().list(dir).await? {
         let name = entry.name.strip_suffix(TempIndexFile::SUFFIX).unwrap_or(&entry.name);
-        let is_unsealed = name == unsealed::FILE_NAME && !mutant!(io, purge_keeps_unsealed);
+        let is_unsealed = name == unsealed::FILE_NAME;
         if is_unsealed || parse_file_name(name).is_some_and(&is_affected) {
             io.remove_if_present(&dir.join(&entry.name)).await?;
         }

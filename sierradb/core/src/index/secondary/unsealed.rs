@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{Disk, DiskError, Io, mutant};
+use sierradb_io::{Disk, DiskError, Io};
 
 use super::directory::{PartitionRange, SourceHash};
 use super::file::SecondaryFile;
@@ -70,20 +70,14 @@ pub(crate) async fn load(
     let (end_offset, chain) = (last.end_offset(), last.header.header_crc);
     let identity =
         SourceHash::for_unsealed(LogPosition { last_frame_offset, end_offset, chain }, seed);
-    let used_len = used_len - u64::from(mutant!(io, saved_index_refused));
+
     if identity != file.footer.identity || end_offset > used_len {
         return None;
     }
     if file.lacks_id_ranges() {
         return None; // the ranges of later events would hide these
     }
-    let mut index = read_all(file).await?;
-    if mutant!(io, saved_tags_forgotten) {
-        index.postings.clear();
-    }
-    if mutant!(io, saved_prefixes_forgotten) {
-        index.drop_id_ranges();
-    }
+    let index = read_all(file).await?;
     let (next_index, last_term) = (last.header.index + 1, last.header.term);
     Some((index, LogEnd { next_index, last_term, chain, end_offset }))
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, mutant, site};
+use sierradb_io::{DiskError, site};
 
 use super::{Replay, ReplayMode};
 use crate::base::error::OpenError;
@@ -32,7 +32,7 @@ impl Replay<'_> {
         };
         let end = next.preceding_end(candidate.len);
         let is_behind_live = self.mode == ReplayMode::Repair && !self.live.is_empty();
-        if is_behind_live && !mutant!(self.io, unread_index_passed) {
+        if is_behind_live {
             return Ok(None); // a sealed segment must not follow an unsealed one
         }
         if candidate.has_index
@@ -113,7 +113,7 @@ impl Replay<'_> {
                 self.add_sealed(sealed);
                 Ok(Some(end))
             }
-            Err(_) if mutant!(self.io, unread_index_passed) => Ok(None),
+
             // Fail startup instead of reporting corruption, because the next startup may be able to read the rebuilt
             // index.
             Err(error) => Err(OpenError::Index {
@@ -140,7 +140,7 @@ impl Replay<'_> {
     ) -> bool {
         let is_sealed_later = later.iter().any(|later| later.has_index);
         let is_before = self.mode == ReplayMode::Repair && is_sealed_later;
-        if !is_before || mutant!(self.io, unread_index_passed) {
+        if !is_before {
             return false;
         }
         let cause = "the segment's index cannot be rebuilt";

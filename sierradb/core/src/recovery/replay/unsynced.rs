@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, mutant, site};
+use sierradb_io::{DiskError, DiskErrorKind, DiskOp, File, site};
 
 use super::{Replay, ReplayMode};
 use crate::base::error::OpenError;
@@ -94,7 +94,7 @@ impl Replay<'_> {
     pub(in crate::recovery) async fn rewrite_unsynced(&mut self) -> Result<(), OpenError> {
         let Some(mut unproven) = self.unsynced.take() else { return Ok(()) };
         unproven.drop_synced(self.durable_index);
-        if (unproven.len == 0 && !unproven.is_begun) || mutant!(self.io, unsynced_trusted) {
+        if unproven.len == 0 && !unproven.is_begun {
             return Ok(());
         }
         let (bucket, offset, len) = (self.bucket_id, unproven.start, unproven.len);

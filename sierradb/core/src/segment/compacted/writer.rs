@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sierradb_io::{DiskError, File, Io, OpenOptions, mutant, site};
+use sierradb_io::{DiskError, File, Io, OpenOptions, site};
 use zstd::bulk::Compressor;
 
 use super::CompactedFile;
@@ -113,9 +113,7 @@ impl<'a> ReplacementFile<'a> {
         for (place, bytes) in head.encode_copies(&self.blocks) {
             self.file.write_all_at(vec![bytes], place.start).await?;
         }
-        if !mutant!(self.io, rename_before_sync) {
-            self.file.sync_data().await?;
-        }
+        self.file.sync_data().await?;
         self.compacted = CompactedFile::open(Arc::clone(&self.file), &self.path()).await?;
         self.compacted.clone().ok_or(CompactError::Unverified)
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use sierradb::Database;
 use sierradb_cluster::{JoinInfo, Node, StoredMembership, random_id};
-use sierradb_io::{Io, Mono, NodeId, Shutdown, mutant, site};
+use sierradb_io::{Io, Mono, NodeId, Shutdown, site};
 use sierradb_net::{ForeignDial, ForeignNode, Links, ProbeError};
 use tokio::sync::Mutex;
 use uuid::Uuid;
@@ -111,7 +111,7 @@ impl<'a> Bootstrapper<'a> {
             None if !self.is_empty().await? => {
                 self.rule_out_existing_cluster().await.map(|()| None)
             }
-            None if mutant!(self.io, empty_first_node_serves) => Ok(None),
+
             None => self.wait_for_contact().await,
         }
     }
@@ -204,9 +204,7 @@ impl<'a> Bootstrapper<'a> {
     }
 
     fn founder_links(&self) -> Result<Links, StartError> {
-        let seeds =
-            if mutant!(self.io, seeds_not_asked) { &[][..] } else { &self.cluster.seeds[..] };
-        self.port.non_member_links(Links::UNASSIGNED, Links::FOUNDING, seeds)
+        self.port.non_member_links(Links::UNASSIGNED, Links::FOUNDING, &self.cluster.seeds)
     }
 
     /// Says why the node at `seed` keeps this server from creating a cluster, and what to do.
@@ -338,7 +336,6 @@ impl<'a> Bootstrapper<'a> {
         // Only this table is certain to be current. The contacted node may not have known the name before.
         if let Some((name, welcome)) = self.cluster.node_name.as_ref().zip(welcome.as_ref().ok())
             && let Some(node) = welcome.member_named(name).filter(|it| *it != welcome.node())
-            && !mutant!(self.io, name_not_looked_up)
             && let Some(welcome) = self.welcome_as(node, welcome)
         {
             self.client_port.release();
@@ -379,9 +376,6 @@ impl<'a> Bootstrapper<'a> {
         let own_address =
             links.probe(at, own_cluster).await.map_err(|error| unreachable_error(at, &error))?;
         self.check_cluster_name(name.as_deref())?;
-        if mutant!(self.io, empty_disk_joins_anew) {
-            return Ok(None);
-        }
         let index_of = |node: NodeId| u16::try_from(node.0 - 1).ok();
         if self.cluster.name_at_seeds().is_some() {
             return Ok(None); // its place does not depend on its address or its index
@@ -419,7 +413,7 @@ impl<'a> Bootstrapper<'a> {
     /// Compares a cluster's name with `cluster.name`, if that is configured. Otherwise this node adopts the name.
     pub(super) fn check_cluster_name(&self, name: Option<&str>) -> Result<(), JoinFailure> {
         let own = &self.cluster.name;
-        let is_checked = self.cluster.is_name_chosen && !mutant!(self.io, other_name_joins);
+        let is_checked = self.cluster.is_name_chosen;
         if let Some(theirs) = name.filter(|it| is_checked && *it != own) {
             let cause = format!(
                 "WRONG_CLUSTER: its cluster is named {theirs:?}, but cluster.name is {own:?} here. Correct cluster.name or the address"

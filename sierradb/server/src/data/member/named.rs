@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sierradb::Database;
 use sierradb_cluster::{JoinError, JoinInfo, Node, NodeName, random_id};
-use sierradb_io::{Io, NodeId, mutant, site};
+use sierradb_io::{Io, NodeId, site};
 use sierradb_net::{Candidate, DirectoryState, ForeignDial, Links};
 
 use super::bootstrap::{Beginning, Bootstrapper, RETRY_PAUSE, WAIT_LOG_INTERVAL, admission_error};
@@ -46,9 +46,6 @@ impl Bootstrapper<'_> {
             let mut survey = Survey::take(&links, self.cluster).await;
             if survey.members.is_empty() {
                 survey.check_caller(&links, self.cluster).await;
-            }
-            if directory == DirectoryState::HasEvents && mutant!(self.io, restored_node_founds) {
-                return Ok(Beginning::First);
             }
             let decision = match survey.members.first() {
                 // The other founders may have met it already, and then wait for it as for any member.
@@ -216,7 +213,7 @@ impl Bootstrapper<'_> {
         let by_index = self.cluster.founder_index.map(to_node_id).filter(|node| {
             cluster.charter().founders == self.cluster.count && !cluster.has_name(*node)
         });
-        let by_name = cluster.member_named(name).filter(|_| !mutant!(self.io, name_not_looked_up));
+        let by_name = cluster.member_named(name);
         let node = by_name.or(own.map(|(node, _)| node)).or(by_index)?;
         Some(Beginning::Join(Box::new(self.welcome_as(node, cluster)?)))
     }

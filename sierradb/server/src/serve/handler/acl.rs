@@ -87,8 +87,9 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
     };
     let name = command.request.first().map_or(b"".as_slice(), |name| name);
     let verdict = match AnyCommand::from_args(&command.request) {
-        Ok(request) => permissions::check(&caller.shared.io, &user, &request)
-            .and_then(|()| standing.check(&user, &request)),
+        Ok(request) => {
+            permissions::check(&user, &request).and_then(|()| standing.check(&user, &request))
+        }
         Err(ParseError::UnknownCommand { .. } | ParseError::UnknownSubcommand { .. }) => {
             return Refusal::NoSuchCommand { command: Quoted::new(name) }.into();
         }

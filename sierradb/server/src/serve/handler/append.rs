@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use sierradb::{Arrival, DefaultKey, EventDraft, IdOrigin, InvalidTransaction, Transaction};
-use sierradb_io::{MutantFlag, mutant, mutant_flag};
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
 use uuid::Uuid;
@@ -116,7 +115,6 @@ pub(crate) struct DraftBuilder {
     /// The database's key rule if `append.strict_keys` is set. An append's partition key must then equal the key that
     /// this rule derives from each of its stream ids.
     strict_keys: Option<KeyRule>,
-    forgets_ids: MutantFlag,
 }
 
 impl DraftBuilder {
@@ -124,12 +122,10 @@ impl DraftBuilder {
         let Config { strict_versioning: is_strict, require_event_id: needs_id, .. } = shared.config;
         Self {
             arrival,
-            partition_hash: id::uuid_to_partition_hash(key.partition_key())
-                ^ u16::from(mutant!(shared.io, generated_id_misplaced)),
+            partition_hash: id::uuid_to_partition_hash(key.partition_key()),
             is_strict,
             needs_id,
             strict_keys: shared.config.strict_keys.then(|| shared.database.key_rule()),
-            forgets_ids: mutant_flag!(shared.io, new_event_id),
         }
     }
 
@@ -144,7 +140,7 @@ impl DraftBuilder {
     }
 
     pub(crate) fn assigns_id(self, event: &AppendEvent) -> bool {
-        event.event_id.is_none() || self.forgets_ids.is_on()
+        event.event_id.is_none()
     }
 
     pub(crate) fn generate_id(self, ids: &mut IdGenerator) -> Uuid {

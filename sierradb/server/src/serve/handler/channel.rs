@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb::Sources;
-use sierradb_io::{Io, mutant};
+use sierradb_io::Io;
 use sierradb_protocol::command::{
     Channel, EPSub, ESub, FollowFrom, Pattern, PubSub, PushKind, StreamSource, Topic,
 };
@@ -29,7 +29,7 @@ pub(crate) fn subscribe(caller: &mut Caller<'_>, channels: Vec<Channel>) -> Work
 pub(crate) fn subscribe_patterns(caller: &mut Caller<'_>, globs: Vec<Bytes>) -> Work {
     let joined = globs.into_iter().map(|name| {
         let Pattern { name, glob, from_start } = Pattern::from_word(name)?;
-        let from = from_start.then_some(u64::from(mutant!(caller.shared.io, pattern_skips_first)));
+        let from = from_start.then_some(0);
         let all = Channel { name: name.clone(), topic: Topic::All, from, window: None };
         Ok((PushFormat::Pattern { name, glob }, all))
     });

@@ -1,11 +1,10 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
 use sierradb::backup::CutKind;
-use sierradb_io::mutant;
 use sierradb_protocol::command::{
     AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Profile, ReadSources, Scope,
 };
-use sierradb_protocol::{KeyRule, PartitionId, Refusal, Value};
+use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::base::errors;
 use crate::serve::handler::append::{self, AppendKey};
@@ -89,10 +88,7 @@ pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
         Scope::AppendToKey(key) => append(AppendKey::Explicit(key)),
         Scope::Write(it) => write::resolve_target(shared, it).unwrap_or_else(Target::Refused),
         Scope::Stream(id, key) => {
-            let (rule, mut name) = (database.key_rule(), id.as_bytes());
-            if rule == KeyRule::Braces && mutant!(shared.io, last_brace_taken) {
-                name = name.split_at(name.iter().rposition(|it| *it == b'{').unwrap_or(0)).1;
-            }
+            let (rule, name) = (database.key_rule(), id.as_bytes());
             Target::Read(database.partition_of_key(key.unwrap_or_else(|| rule.key_of(name))))
         }
         Scope::Partition(selector) => selector

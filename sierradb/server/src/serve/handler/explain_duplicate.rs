@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sierradb::EventRecord;
-use sierradb_io::mutant;
 use sierradb_protocol::command::{AppendEvent, WriteEvent};
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
@@ -69,7 +68,7 @@ impl SubmittedEvents {
             stored => stored.map(|(_, event)| event),
         };
         let sent = self.events.iter().find(|it| it.event.event_id == Some(event_id));
-        let sent = sent.filter(|_| !mutant!(self.shared.io, duplicate_unexplained));
+
         let first = stored.zip(sent).map(|(stored, sent)| {
             Box::new(FirstEvent {
                 differs: differing_fields(&stored, sent, self.partition_key),

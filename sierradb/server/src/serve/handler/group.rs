@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use sierradb_io::{Mono, mutant};
+use sierradb_io::Mono;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{AnyCommand, EGroup};
 use sierradb_protocol::{Refusal, Sink};
@@ -148,10 +148,7 @@ impl GroupRequest {
     }
 
     fn check_permission(&self, group: &Definition) -> Result<(), Refusal> {
-        if mutant!(self.shared.io, group_filter_unjudged) {
-            return Ok(());
-        }
-        permissions::check_filter(&self.shared.io, &self.user, &group.create.filter)
+        permissions::check_filter(&self.user, &group.create.filter)
     }
 
     /// Checks that the user may read the streams that the group's filter selects, and records a denial in `ACL LOG`.

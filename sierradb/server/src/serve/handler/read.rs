@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use sierradb::{Direction, EventRecord, ReadError, ReadRange};
-use sierradb_io::{mutant, mutant_flag};
+use sierradb_io::mutant;
 use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{EGet, EPScan, ESVer, EScan};
 use sierradb_protocol::reply::write_positioned;
-use sierradb_protocol::{Command, EventField, FieldList, PartitionId, Range, Refusal};
+use sierradb_protocol::{Command, FieldList, PartitionId, Range, Refusal};
 
 use crate::base::clients::Client;
 use crate::base::compute::offload;
@@ -55,12 +55,8 @@ impl EventLookup {
     /// Returns an event that has the requested id and that the user may read. Events that the user may not read are
     /// treated as missing.
     async fn find(&self) -> Result<Option<EventRecord>, ReadError> {
-        let ReadContext { io, database, .. } = &*self.reader;
-        match (database.read_event(self.command.event_id).await?, &self.user) {
-            (Some(event), Some(user))
-                if !user.may_access(Access::Read, &event.stream_id)
-                    && !mutant!(io, event_unjudged) =>
-            {
+        match (self.reader.database.read_event(self.command.event_id).await?, &self.user) {
+            (Some(event), Some(user)) if !user.may_access(Access::Read, &event.stream_id) => {
                 Box::pin(self.find_permitted(user)).await
             }
             (found, _) => Ok(found),
@@ -85,9 +81,6 @@ impl EventLookup {
     /// and they are tried in the same order as in [`sierradb::Database::read_event`].
     async fn find_permitted(&self, user: &User) -> Result<Option<EventRecord>, ReadError> {
         let Shared { io, database, denials, .. } = &*self.shared;
-        if mutant!(io, own_event_hidden) {
-            return Ok(None);
-        }
         let hinted = database.partition_of_key(self.command.event_id);
         let mut places = database.locate_events(self.command.event_id).await?;
         places.retain(|place| user.may_access(Access::Read, &place.stream_id));
@@ -137,13 +130,8 @@ pub(crate) fn escan(
     caller: &Caller<'_>,
     partition: PartitionId,
     command: EScan,
-    mut fields: Option<FieldList>,
+    fields: Option<FieldList>,
 ) -> Work {
-    if let Some(list) = fields
-        && mutant!(caller.shared.io, fields_in_stored_order)
-    {
-        fields = FieldList::of(EventField::ALL.iter().copied().filter(|it| list.contains(*it)));
-    }
     let range = to_read_range(caller, command.range, command.is_reversed, command.count());
     let dialect = caller.state.dialect;
     let mut meter = ReplyBudget::new(caller.shared.output.clone(), None);
@@ -188,8 +176,6 @@ fn start_scan(
         range,
         fields,
         dialect: caller.state.dialect,
-        ends_early: mutant_flag!(caller.shared.io, scan_ends_early),
-        hides_trimmed: mutant_flag!(caller.shared.io, trimmed_not_reported),
     };
     let is_shared = caller.shared.last_scan.record_client(caller.client.id);
     // Box the large scan future, so that it does not enlarge the futures that enclose it.

@@ -1,6 +1,5 @@
 //! Tells clients which buckets this node leads, and counts the requests that they send to another node than the leader.
 
-use sierradb_io::mutant;
 use sierradb_protocol::command::{AnyCommand, Command, EGroup, FilteredSources, ReadSources};
 use sierradb_protocol::{Key, PartitionId, Value};
 
@@ -13,9 +12,7 @@ use crate::serve::shared::Shared;
 pub(super) fn layout_fields(shared: &Shared) -> [(Value, Value); 3] {
     let store = &shared.database;
     let leads = (0..store.bucket_count())
-        .filter(|it| {
-            Leadership::current(store, *it).is_some() || mutant!(shared.io, all_buckets_claimed)
-        })
+        .filter(|it| Leadership::current(store, *it).is_some())
         .map(|it| Value::Integer(it.into()));
     [
         ("key_rule", Value::Bulk(store.key_rule().name().into())),

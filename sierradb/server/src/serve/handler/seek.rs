@@ -11,7 +11,6 @@
 use std::sync::Arc;
 
 use sierradb::{EventRef, EventVisitor, ReadError, ReadRange, Subject, Visited};
-use sierradb_io::mutant;
 use sierradb_protocol::command::{EPSeek, ESeek};
 use sierradb_protocol::{PartitionId, Refusal, Value};
 
@@ -33,8 +32,7 @@ pub(crate) fn seek_stream(caller: &Caller<'_>, partition: PartitionId, command: 
 
 pub(crate) fn seek_partition(caller: &Caller<'_>, partition: PartitionId, command: EPSeek) -> Work {
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
-    let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty)
-        || mutant!(caller.shared.io, seek_sees_all_streams);
+    let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty);
     let reader = (!reads_all).then(|| Arc::clone(user));
     seek(caller, (partition, Subject::Partition), command.timestamp_ms, reader)
 }
@@ -64,7 +62,7 @@ async fn find_by_time(
     reader: Option<Arc<User>>,
 ) -> Result<Option<u64>, ReadError> {
     let SeekStart { next, latest_ms } = shared.timestamps.seek_start(&searched, time_ms);
-    let next = next + u64::from(mutant!(shared.io, seek_passes_one));
+
     let by_version = matches!(searched.1, Subject::Stream(_));
     let is_limited = reader.is_some();
     let (with_trimmed, found) = (true, None);

@@ -1,6 +1,5 @@
 //! ESUB, EPSUB, EACK and EUNSUB.
 
-use sierradb_io::mutant;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{EAck, EPSub, ESub, EUnsub, PushKind};
 
@@ -38,8 +37,8 @@ pub(crate) fn esub(caller: &mut Caller<'_>, command: ESub) -> Work {
     let (io, database) = (caller.shared.io.clone(), caller.shared.database.clone());
     let id = caller.ids.subscription_id();
     let form = PushFormat::Push(choose_push_kind(caller, command.push));
-    let limit = command.window.filter(|_| !mutant!(io, window_ignored));
-    let window = Window::new(limit.map(|limit| u64::from(limit.get())));
+
+    let window = Window::new(command.window.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
         match start_positions::resolve_streams(&io, &database, &command).await {
             Ok(sources) => {

@@ -91,14 +91,10 @@ pub(crate) fn hello(
     let Some(user) = &caller.state.user else {
         return Work::Done(caller.shared.users.explain(Refusal::HelloNotLoggedIn).into());
     };
-    let access = match mutant!(caller.shared.io, write_prefixes_listed) {
-        true => Access::Write,
-        false => Access::Read,
-    };
-    let prefixes: Vec<_> = user.prefixes(access).map(Bytes::copy_from_slice).collect();
+    let prefixes: Vec<_> = user.prefixes(Access::Read).map(Bytes::copy_from_slice).collect();
     let found = caller.shared.database.database_id();
     if let Some(expected) = expected.filter(|expected| *expected != found) {
-        caller.must_close = !mutant!(caller.shared.io, wrong_database_served);
+        caller.must_close = true;
         return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
     }
     if let Some(version) = hello.version {
@@ -141,9 +137,7 @@ pub(crate) fn hello(
 
 /// Runs `RESET`, which restores the state of a new connection. Subscriptions end without a notification.
 pub(crate) fn reset(caller: &mut Caller<'_>) -> Reply {
-    if !mutant!(caller.shared.io, reset_keeps_subscriptions) {
-        caller.subscriptions.end_all();
-    }
+    caller.subscriptions.end_all();
     *caller.state = SessionState::new(caller.shared, caller.client);
     caller.subscriptions.push_context().set_dialect(caller.state.dialect);
     let resp = caller.state.dialect.version();

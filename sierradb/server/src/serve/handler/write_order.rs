@@ -69,8 +69,7 @@ impl fmt::Debug for PositionReply {
 /// order clock to its leader.
 pub(super) fn is_clock_past(shared: &Shared, position: Position) -> bool {
     position.partition.get() < shared.database.partition_count()
-        && (position.time_ns <= shared.database.local().order_clock_ns()
-            || mutant!(shared.io, queued_before_cause))
+        && position.time_ns <= shared.database.local().order_clock_ns()
 }
 
 /// Raises the order clock to a position that another node has assigned.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
-use sierradb_io::mutant;
 use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Spec};
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
@@ -156,9 +155,7 @@ impl QueueGuard {
     }
 
     fn release(&mut self) {
-        if !mutant!(self.shared.io, queued_never_freed) {
-            self.shared.budget.release(std::mem::take(&mut self.bytes));
-        }
+        self.shared.budget.release(std::mem::take(&mut self.bytes));
     }
 }
 

@@ -10,12 +10,12 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use sierradb::Arrival;
-use sierradb_io::{Fut, Mono, TaskName, mutant, mutant_flag};
+use sierradb_io::{Fut, Mono, TaskName, mutant};
 use sierradb_net::{OutputBuffer, ProtocolError};
 use sierradb_protocol::command::{
     AnyCommand, ClientCommand, Command, LibraryAttribute, Profile, Spec, table,
 };
-use sierradb_protocol::{ErrorCode, KeyRule, ParseError, Refusal, Request, StreamId, Word};
+use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
 use crate::base::compute::offload_blocking;
@@ -204,10 +204,7 @@ impl Session {
         if let Some(refusal) = refuse_oversized(request, self.shared.config.memory_limit_bytes) {
             return self.reject(error_reply(&refusal), table::find(name), now);
         }
-        let rule = match mutant!(self.shared.io, key_name_bypasses_rule) {
-            true => KeyRule::WholeName,
-            false => self.shared.database.key_rule(),
-        };
+        let rule = self.shared.database.key_rule();
         if request.len() < LONG_REQUEST_WORDS.get() {
             return self.handle_parsed(AnyCommand::parse_with(request, rule), name, now);
         }
@@ -325,8 +322,7 @@ impl Session {
         self.replies.can_start(target.data_access())
             && (self.state.append_order != AppendOrder::On
                 || !target.is_append()
-                || self.replies.has_only_planned_appends()
-                || mutant!(self.shared.io, ordered_append_starts_early))
+                || self.replies.has_only_planned_appends())
     }
 
     fn queue_for_exec(&mut self, command: AnyCommand, now: Mono) {
@@ -386,9 +382,8 @@ impl Session {
         }
         self.refresh_user();
         let (Shared { io, denials, users, .. }, standing) = (&*self.shared, self.state.standing);
-        let check = |user| {
-            permissions::check(io, user, command).and_then(|()| standing.check(user, command))
-        };
+        let check =
+            |user| permissions::check(user, command).and_then(|()| standing.check(user, command));
         match self.state.user.as_deref().map(check) {
             None if !spec.runs_before_login() => return Some(users.explain(Refusal::NotLoggedIn)),
             Some(Err(refusal)) => {
@@ -412,7 +407,6 @@ impl Session {
         if self.last_long_lived.is_some_and(|number| self.replies.is_answered(number))
             && self.state.multi.is_none()
             && !self.subscriptions.has_open()
-            && !mutant!(self.shared.io, ended_request_lasts)
         {
             self.last_long_lived = None;
             self.client.with_attributes(|named| named.long_lived_users.clear());
@@ -442,9 +436,7 @@ impl Session {
         command: Option<&'static Spec>,
         now: Mono,
     ) {
-        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD"))
-            && !mutant!(self.shared.io, denied_exec_keeps_queue)
-        {
+        if command.is_some_and(|spec| matches!(spec.name, "EXEC" | "DISCARD")) {
             // End the transaction even though `EXEC` or `DISCARD` was rejected, because the client considers it ended.
             // Otherwise the next append would be queued and never stored.
             (self.state.multi, self.state.is_multi_refused) = (None, false);
@@ -475,8 +467,7 @@ impl Session {
         let can_start = self.repeat_check.is_none()
             && self.waiting.as_ref().is_some_and(|it| self.can_start(&it.target));
         let Some(waiting) = self.waiting.take_if(|_| can_start) else { return false };
-        let is_outdated = self.shared.users.generation() != self.state.generation
-            && !mutant!(self.shared.io, waiting_request_unchecked);
+        let is_outdated = self.shared.users.generation() != self.state.generation;
         match is_outdated.then(|| self.check_allowed(&waiting.command)).flatten() {
             Some(refusal) => self.reject(error_reply(&refusal), Some(waiting.command.spec()), now),
             None => self.start_request(waiting.command, waiting.target, now),
@@ -708,8 +699,7 @@ impl Session {
     fn subscribe(&mut self, prepared: PendingSubscription, out: &OutputBuffer) {
         let PendingSubscription { id, sources, search, window, form, memory } = prepared;
         let lane = Arc::clone(self.subscriptions.push_context());
-        let mut sender = out.push_sender();
-        sender.leaves_no_waker = mutant_flag!(self.shared.io, end_wakes_nobody);
+        let sender = out.push_sender();
         let subscription = Arc::new(Subscription::new(id, form, window, lane, sender));
         if self.is_closing {
             subscription.ends.cancel(); // shutdown began while the subscription was being created

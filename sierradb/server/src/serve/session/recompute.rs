@@ -20,7 +20,7 @@ impl SessionState {
                 "recomputed permissions: a session has an old copy of {}",
                 user.name
             );
-            permissions::check(&shared.io, user, command).is_ok()
+            permissions::check(user, command).is_ok()
         });
         assert!(is_allowed, "recomputed permissions: {} is not allowed", command.spec().name);
     }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use sierradb::EventRecord;
-use sierradb_io::{mutant, site};
+use sierradb_io::site;
 use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
 use sierradb_net::{OutputBudget, OutputLease, PushClosed};
 
@@ -99,9 +99,6 @@ impl BatchQuota {
         }
         let lease = shared.output.can_queue_more(waiting).then(|| shared.output.try_reserve(bytes));
         if let Some(lease) = lease.flatten() {
-            if mutant!(shared.io, output_never_freed) {
-                Box::leak(Box::new(shared.output.try_reserve(bytes)));
-            }
             return Ok(Some(Arc::new(lease)));
         }
         shared.io.mark(site!("subscription.no_memory"));

@@ -7,11 +7,11 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::Either;
 use sierradb::{ReadError, Source, Sources};
 use sierradb_cluster::limits::LEADER_WAIT;
-use sierradb_io::{mutant, mutant_flag, site};
+use sierradb_io::{mutant, site};
 use sierradb_net::{Encoder, PushClosed};
+use sierradb_protocol::Refusal;
 use sierradb_protocol::command::PushKind;
 use sierradb_protocol::reply::{FrameEnd, TrimmedFrame, write_ahead, write_end, write_subscribed};
-use sierradb_protocol::{Refusal, Sink};
 
 use crate::base::clients::Client;
 use crate::base::errors;
@@ -84,16 +84,6 @@ async fn run_and_send_end(
 /// Pub/sub has no frame for the end of a channel. Client libraries treat an unsolicited `unsubscribe` as final, or as
 /// the reply to another request, but all of them handle a closed connection.
 async fn end_channel(shared: &Shared, subscription: &Subscription, ended: EndReason) {
-    if let (EndReason::ByServer(_), Some(name)) = (&ended, subscription.form.channel())
-        && mutant!(shared.io, unsubscribed_unasked)
-    {
-        let frame = encode(subscription, 0, |sink| {
-            sink.push(3);
-            [b"unsubscribe".as_slice(), name].iter().for_each(|word| sink.bulk(word));
-            sink.integer(0);
-        });
-        subscription.sender.send(frame, None).await.unwrap_or_default();
-    }
     let EndReason::Failed(reason) = ended else { return subscription.mark_ended() };
     let why = format!("{} {reason}", reason.code());
     let last = encode(subscription, why.len(), |sink| subscription.form.write_error(sink, &why));
@@ -154,7 +144,6 @@ async fn deliver(
         subscription.sender.send(frame, None).await?;
     }
     let feed = shared.database.local().watch_all();
-    sources.skips_overtaken = mutant_flag!(shared.io, handover_gap);
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let (mut is_caught_up, mut share) = (false, BatchQuota::Full);
     let watch = watch_sources(&shared.database, sources);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search, Subject};
-use sierradb_io::{Mono, mutant};
+use sierradb_io::Mono;
 use sierradb_protocol::{Delivery, PartitionId, Refusal};
 
 use super::cursor::{Batch, Cursor};
@@ -30,9 +30,7 @@ impl GroupLeader<'_> {
 
     /// Returns the batch of `delivery`, or `DeliveryExpired` if the delivery no longer has the partition's lease.
     fn leased_batch(self, cursor: &Cursor, delivery: Delivery) -> Result<Batch, Refusal> {
-        let is_it =
-            |number| number == delivery.number || mutant!(self.service.io, old_delivery_accepted);
-        let lease = cursor.lease.as_ref().filter(|it| is_it(it.number));
+        let lease = cursor.lease.as_ref().filter(|it| it.number == delivery.number);
         lease.map(|it| it.batch.clone()).ok_or_else(|| expired_error(delivery))
     }
 
@@ -162,11 +160,6 @@ impl GroupLeader<'_> {
         let begins_to_wait = self.change_lane(delivery, |cursor, lane, now| {
             let ended = cursor.ended;
             if ended.is_some_and(|it| it.0 == number && sequence.is_none_or(|own| own == it.1)) {
-                if cursor.position.has_failed_alone
-                    && mutant!(self.service.io, repeated_fail_counts)
-                {
-                    cursor.position.failures += 1;
-                }
                 return Ok(false);
             }
             let mut batch = self.leased_batch(cursor, delivery)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use sierradb::Feature;
-use sierradb_io::{Fut, Mono, TaskName, mutant, site};
+use sierradb_io::{Fut, Mono, TaskName, site};
 use sierradb_protocol::GroupName;
 
 use super::leader::{LedBucket, LedBucketState};
@@ -157,11 +157,7 @@ fn revisit_parked(service: &GroupService, lead: &LedBucket) {
 fn shrink_claims(service: &GroupService, lead: &LedBucket) {
     update_each_group(service, &mut lead.state().progress, |group, state, now| {
         state.expire_leases(now, group.create.lease_ms);
-        let (claimed, has_changed) = (state.claimed, state.shrink_claim(group.settings().lease_ms));
-        if mutant!(service.io, claim_survives_close) {
-            state.claimed = claimed;
-        }
-        has_changed
+        state.shrink_claim(group.settings().lease_ms)
     });
 }
 

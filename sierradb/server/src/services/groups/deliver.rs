@@ -187,9 +187,7 @@ impl BatchPlan<'_> {
             let range = ReadRange { end: self.end - 1, ..range(next, count) };
             let matches = match self.is_whole {
                 true => {
-                    let io = &self.service.io;
-                    Box::pin(search_transactions(io, database, self.partition, search, range))
-                        .await?
+                    Box::pin(search_transactions(database, self.partition, search, range)).await?
                 }
                 false => database.search(self.partition, search, range).await?,
             };
@@ -227,11 +225,8 @@ impl BatchPlan<'_> {
             let is_own = |it: &EventRecord| self.group.lane_of(&it.stream_id) == self.lane();
             (events, times) = events.into_iter().zip(times).filter(|(it, _)| is_own(it)).unzip();
         }
-        let mut due = delay_cutoff_ns(self.service, self.group)
+        let due = delay_cutoff_ns(self.service, self.group)
             .map_or(events.len(), |due| times.partition_point(|it| *it <= due));
-        if due > 0 && mutant!(self.service.io, delay_tests_first_event) {
-            due = events.len();
-        }
         let len = if self.is_whole { due } else { due.min(self.max_events) };
         end = events.get(len).map_or(end, |it| it.partition_sequence);
         events.truncate(len);
@@ -271,10 +266,7 @@ impl BatchPlan<'_> {
             Some(_) => Some(2 * found.events.len() + 4),
             None => cursor.due_estimate.and_then(|it| it.checked_mul(4)),
         };
-        if self.retry.is_none()
-            && !cursor.parks.is_empty()
-            && !mutant!(service.io, parked_stream_delivered)
-        {
+        if self.retry.is_none() && !cursor.parks.is_empty() {
             found.events.retain(|it| !cursor.parks.contains_key(stream_id_str(it)));
         }
         let Some(first) = found.events.first() else {
@@ -298,9 +290,7 @@ impl BatchPlan<'_> {
             let (number, batch) = (epoch << 32 | u64::from(counter), found.batch.clone());
             let (lease_ms, repeats) = (settings.lease_ms, self.repeats.as_ref());
             cursor.lease = Some(Lease::new(number, consumer, batch, now, lease_ms, repeats));
-            if !mutant!(service.io, tracks_take_no_turns) {
-                cursor.record_delivery(&found.batch, found.is_complete);
-            }
+            cursor.record_delivery(&found.batch, found.is_complete);
             self.warn_of_failures(cursor, first);
             found.trimmed += std::mem::take(&mut cursor.unreported_trims);
             group_state.was_active = true;

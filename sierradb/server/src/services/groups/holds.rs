@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use sierradb::{Direction, EventRef, EventVisitor, Feature, ReadRange};
-use sierradb_io::mutant;
 use sierradb_net::Dialect;
 use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector, StreamId};
 use uuid::Uuid;
@@ -152,9 +151,6 @@ async fn overlapping_groups(
     service: &GroupService,
     prefix: &str,
 ) -> Result<Vec<Arc<Definition>>, Refusal> {
-    if mutant!(service.io, retention_passes_group) {
-        return Ok(Vec::new());
-    }
     Box::pin(service.definitions.refresh(service)).await?;
     let prefix = prefix.as_bytes();
     let overlaps = |Selector { prefixes, .. }: &Selector| {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use sierradb::backup::Fork;
 use sierradb::note::{self, NoteStream};
 use sierradb::{Direction, ExpectedVersion, ReadRange};
-use sierradb_io::{Io, Mono, mutant, mutant_flag, site};
+use sierradb_io::{Io, Mono, site};
 use sierradb_protocol::{PartitionId, Refusal};
 use tokio::sync::OnceCell;
 
@@ -114,7 +114,7 @@ impl LedBucket {
         group: &Definition,
     ) -> Result<(), GroupError> {
         self.load(service).await?;
-        if self.is_before_start(service, group) && !mutant!(service.io, group_starts_early) {
+        if self.is_before_start(service, group) {
             Box::pin(self.confirm_leadership(service)).await?;
         }
         Ok(())
@@ -154,10 +154,8 @@ impl LedBucket {
                 "the saved progress of consumer groups is lost; all groups get the events of this bucket again from their start"
             );
         }
-        progress.forgets_parks = mutant_flag!(service.io, position_before_park);
         for group in progress.groups.values_mut() {
-            let waits = group.is_open && !mutant!(service.io, new_leader_delivers_at_once);
-            group.inherited_at = waits.then_some(self.since);
+            group.inherited_at = group.is_open.then_some(self.since);
             group.was_active = group.cursors.iter().any(|it| it.lease.is_some());
             let leases = group.cursors.iter_mut().filter_map(|it| it.lease.as_mut());
             leases.for_each(|lease| lease.renew(self.since));
@@ -181,8 +179,7 @@ impl LedBucket {
         &self,
         service: &GroupService,
     ) -> Result<(), GroupError> {
-        let is_leader = mutant!(service.io, deposed_leader_delivers)
-            || self.leadership.confirm(&service.database).await;
+        let is_leader = self.leadership.confirm(&service.database).await;
         is_leader.then_some(()).ok_or(GroupError::NotLeader)
     }
 
@@ -209,9 +206,7 @@ impl LedBucket {
         let mut state = self.state();
         let (group_state, now) = self.group_state(&mut state, service, group)?;
         let changed = change(partition_lanes(service, group, group_state, partition)?, now)?;
-        if !mutant!(service.io, cursor_change_not_saved) {
-            state.progress.mark_dirty(group.id);
-        }
+        state.progress.mark_dirty(group.id);
         group.changed.notify_waiters();
         Ok(changed)
     }
@@ -246,9 +241,6 @@ impl LedBucket {
                 .collect(),
             ..GroupState::default()
         });
-        if group_state.inherited_at.is_some() && mutant!(service.io, waits_for_shortened_lease) {
-            group_state.lease_ms = group.settings().lease_ms;
-        }
         group_state.expire_leases(now, group.create.lease_ms);
         #[cfg(feature = "recompute")]
         service.io.recompute(|_| {
@@ -267,8 +259,7 @@ impl LedBucket {
             let mut state = self.state();
             let (group_state, _) = self.group_state(&mut state, service, group)?;
             group_state.open_claim(group.settings().lease_ms);
-            group_state.is_open = !mutant!(service.io, handover_used_twice)
-                || group_state.cursors.iter().all(|it| it.ended.is_none() && it.lease.is_none());
+            group_state.is_open = true;
             let revision = group_state.revision;
             state.progress.mark_dirty(group.id);
             (state.progress.epoch, revision)

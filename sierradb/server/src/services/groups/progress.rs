@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use sierradb_io::{MutantFlag, cold_sort_by_key};
+use sierradb_io::cold_sort_by_key;
 use uuid::Uuid;
 
 pub(crate) use self::split::ProgressSplitter;
@@ -62,8 +62,6 @@ pub(super) struct Progress {
     replay_items: u64,
     /// Whether the next save must write a full snapshot, because a progress record after `base` is unreadable.
     needs_base: bool,
-    /// Deliberate bug: parked streams are not saved.
-    pub(super) forgets_parks: MutantFlag,
 }
 
 /// A save in progress: the encoded records for all changes made before `begin_save`.
@@ -228,7 +226,6 @@ impl Progress {
             return Some(SavedItem::Group(id, saved));
         };
         match cursors.get(nth)?.parks.get(&stream) {
-            Some(_) if self.forgets_parks.is_on() => None,
             Some(park) => Some(SavedItem::Park(id, nth, stream, park.clone())),
             None => Some(SavedItem::Unpark(id, nth, stream)),
         }

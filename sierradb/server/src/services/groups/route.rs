@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use sierradb::Feature;
-use sierradb_io::{Mono, NodeId, Shutdown, cold_sort_by_key, mutant, site};
+use sierradb_io::{Mono, NodeId, Shutdown, cold_sort_by_key, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
 use sierradb_protocol::reply::{FailingEvent, GroupInfo, GroupPartition, ParkedStream};
@@ -179,7 +179,7 @@ impl GroupRouter<'_> {
         let (mut wait, mut offers, mut has_waited) = (Duration::ZERO, 0_u32, false);
         let mut repair_end = None;
         loop {
-            has_waited |= !wait.is_zero() && !mutant!(io, closed_reader_takes_batch);
+            has_waited |= !wait.is_zero();
             let offer = tokio::select! {
                 biased; // a closed client must not take a batch that is ready too
                 () = closed.cancelled(), if has_waited => None,

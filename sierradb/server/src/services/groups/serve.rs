@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use sierradb::{EventRecord, ReadRange, Subject};
-use sierradb_io::mutant;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EGroup, RetryStream};
 use sierradb_protocol::{PartitionId, Refusal};
@@ -218,9 +217,8 @@ impl GroupLeader<'_> {
                 let park_of = |stream| lanes.iter().find_map(|it| it.parks.get(stream));
                 let park =
                     event.as_ref().and_then(Option::as_ref).map(stream_id_str).and_then(park_of);
-                let checked =
-                    if mutant!(service.io, wait_checks_one_lane) { 1 } else { lanes.len() };
-                let is_passed = lanes.iter().take(checked).all(|it| sequence < it.position.next);
+
+                let is_passed = lanes.iter().all(|it| sequence < it.position.next);
                 match park.filter(|it| it.position.next <= sequence) {
                     Some(park) => (!park.is_retrying).then_some(0),
                     None => is_passed.then_some(1),

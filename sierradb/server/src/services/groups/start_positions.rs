@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use sierradb::{Matches, ReadRange, Search};
-use sierradb_io::mutant;
 use sierradb_protocol::command::{FollowFrom, GroupCreate, GroupSeek, GroupStart};
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 use sierradb_protocol::{Filter, PartitionId, Position, Refusal};
@@ -62,7 +61,7 @@ impl GroupService {
             starts.push(match start {
                 Some(_) if seek.from.is_some() => self.resolve_start(partition, start).await?,
                 // A stream that is parked later has its waiting events at or after this position.
-                _ if row.parked == 0 || mutant!(self.io, seek_passes_parked) => row.next,
+                _ if row.parked == 0 => row.next,
                 _ => return Err(Refusal::SeekPastParked { partition }),
             });
         }

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use sierradb::EventRecord;
-use sierradb_io::mutant;
 use sierradb_protocol::{PartitionId, Refusal};
 
 use super::cursor::Cursor;
@@ -132,7 +131,7 @@ impl GroupLeader<'_> {
             return Ok(Some(false));
         }
         let not_next = Refusal::SkipNotNext { partition, sequence };
-        while start < sequence && !mutant!(self.service.io, skip_drops_earlier_events) {
+        while start < sequence {
             match self.search_track(lane, is_parked.then_some(stream), start..sequence).await? {
                 (Some(_), _) => return Err(not_next.into()),
                 (None, next) => start = next,

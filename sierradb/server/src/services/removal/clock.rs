@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use sierradb::Arrival;
-use sierradb_io::{Mono, mutant};
+use sierradb_io::Mono;
 
 use super::RemovalService;
 use super::leader::Leader;
@@ -71,9 +71,6 @@ pub(super) fn steady_ns(service: &RemovalService) -> u64 {
 /// Returns the latest wall-clock time, in nanoseconds, that a majority of the bucket's voters have reached.
 pub(super) async fn quorum_time_ns(leader: Leader<'_>) -> Result<u64, StepError> {
     let service = leader.service;
-    if mutant!(service.io, retention_trusts_own_clock) {
-        return Ok(service.io.clock().wall_ns());
-    }
     let voters = service.database.node().map(|it| it.voters(leader.bucket_id)).unwrap_or_default();
     let minority = voters.len() / 2;
     if minority == 0 {

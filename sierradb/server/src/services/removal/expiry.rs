@@ -277,11 +277,8 @@ impl<'a> ExpiryScan<'a> {
     }
 
     fn skip_unreadable(&self, cursor: &mut RuleCursor, sequence: u64) -> ExpiredBatch {
-        let mut slice = ExpiredBatch::default();
+        let slice = ExpiredBatch::default();
         cursor.mark_unreadable(sequence);
-        if mutant!(self.leader.service.io, retention_trims_unreadable) {
-            slice.expired.unreadable.push(EventKey { stream_id: Bytes::new(), sequence });
-        }
         slice
     }
 
@@ -381,9 +378,6 @@ impl<'a> ExpiryScan<'a> {
                 }
             }
             cursor.bytes = cursor.bytes.saturating_sub(size_bytes(&event));
-            if mutant!(self.leader.service.io, retention_sum_drifts) {
-                cursor.bytes = cursor.bytes.saturating_sub(1);
-            }
             if !blocked.contains(&event.stream_id) {
                 slice.due_ns = aged_ns;
                 slice.expired.events.push(event);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use sierradb::Feature;
-use sierradb_io::{Mono, NodeId, mutant};
+use sierradb_io::{Mono, NodeId};
 
 use super::RemovalService;
 use super::leader::Leader;
@@ -72,8 +72,7 @@ async fn fetch_peer_graces(service: &RemovalService) -> PeerGraces {
 /// voters.
 async fn longest_grace(leader: Leader<'_>) -> Result<Duration, StepError> {
     let service = leader.service;
-    let node = service.database.node().filter(|_| !mutant!(service.io, grace_ignores_other_nodes));
-    let Some(node) = node else { return Ok(service.tuning.trim_grace()) };
+    let Some(node) = service.database.node() else { return Ok(service.tuning.trim_grace()) };
     let (replies, voters) = (fetch_peer_graces(service).await, node.voters(leader.bucket_id));
     let heard = voters.iter().filter(|it| **it == node.id() || replies.contains_key(it)).count();
     if heard <= voters.len() / 2 {

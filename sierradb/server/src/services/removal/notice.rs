@@ -17,7 +17,6 @@ use sierradb::removal::NOTICE_NAME;
 use sierradb::{
     AppendError, Arrival, EventDraft, ExpectedVersion, IdOrigin, ReadRange, Search, Transaction,
 };
-use sierradb_io::mutant;
 use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, id};
 use uuid::Uuid;
 
@@ -49,7 +48,7 @@ pub(super) async fn send(
             ErasureNotice { service, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
         let from = match notice.append(id::event_id_of_write(key, &notice.payload, 0)).await? {
             AppendOutcome::Stored => continue,
-            AppendOutcome::Taken if mutant!(service.io, notice_suppressed) => continue,
+
             AppendOutcome::Repeated { sequence } => sequence,
             AppendOutcome::Taken => 0,
         };

@@ -1,7 +1,7 @@
 //! Counts the nodes whose files may still hold erased content.
 
 use futures_util::future::{join, join_all};
-use sierradb_io::{NodeId, mutant};
+use sierradb_io::NodeId;
 
 use super::RemovalService;
 use super::message::{Outcome, RemovalPosition, Request};
@@ -14,10 +14,7 @@ pub(super) async fn count(service: &RemovalService, marks: Vec<RemovalPosition>)
     let Some(node) = service.database.node() else {
         return u64::from(!wait_for_redaction(service, &marks).await);
     };
-    let mut nodes = node.members();
-    if mutant!(service.io, pending_counts_voters) {
-        nodes.retain(|it| marks.iter().any(|mark| node.voters(mark.bucket_id).contains(it)));
-    }
+    let nodes = node.members();
     let request = &Request::AwaitErasure(marks);
     let ask = |peer: NodeId| service.io.timeout(ERASURE_WAIT, run_on_node(service, peer, request));
     let replies = join_all(nodes.into_iter().map(ask)).await;

@@ -138,7 +138,7 @@ async fn hide_groups(
     user: &User,
     held: &mut [(Rule, Vec<String>)],
 ) -> Result<(), Refusal> {
-    let may_read = |filter: &Filter| permissions::check_filter(&service.io, user, filter).is_ok();
+    let may_read = |filter: &Filter| permissions::check_filter(user, filter).is_ok();
     if may_read(&Filter::default()) {
         return Ok(());
     }

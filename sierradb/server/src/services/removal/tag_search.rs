@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use sierradb::{ReadError, ReadRange, Search};
-use sierradb_io::{NodeId, cold_sort_by_key, mutant};
+use sierradb_io::{NodeId, cold_sort_by_key};
 use sierradb_protocol::command::ErasureCursor;
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::TagPage;
@@ -131,8 +131,7 @@ pub(super) async fn search_local(
         return Err(StepError::Retry);
     }
     let status = local.removal_status(bucket_id).await?;
-    let database =
-        if mutant!(service.io, find_skips_trimmed) { local.clone() } else { local.with_trimmed() };
+    let database = local.with_trimmed();
     let mut filter = Filter::from(Selector::new().tag(query.tag.clone()));
     filter.omits_payload = true;
     let (search, deadline) = (Search::new(filter), service.io.clock().now() + REMOVAL_STEP_TIME);

@@ -69,11 +69,9 @@ async fn check_groups(
 ) -> Result<(), Refusal> {
     let (partition, stream_id) = stream.parse()?;
     let groups = groups_behind(&service.groups, partition, &stream_id, before - 1).await?;
-    let names = groups.iter().map(|it| {
-        match permissions::check_filter(&service.io, user, &it.create.filter) {
-            Ok(()) => it.create.group.as_str(),
-            Err(_) => HIDDEN_GROUP,
-        }
+    let names = groups.iter().map(|it| match permissions::check_filter(user, &it.create.filter) {
+        Ok(()) => it.create.group.as_str(),
+        Err(_) => HIDDEN_GROUP,
     });
     let names: BTreeSet<&str> = names.collect();
     if names.is_empty() {

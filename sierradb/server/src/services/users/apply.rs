@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use sierradb_io::mutant;
-
 use super::document::UserTable;
 use super::sharing::UserSync;
 use super::sources::AclChange;
@@ -109,16 +107,14 @@ impl ChangeEffects {
                 .get(*name)
                 .is_some_and(|was| after.get(*name).is_none_or(|now| !now.has_permissions_of(was)))
         };
-        let is_ignored =
-            own.is_none() && mutant!(service.coordinator.io, remote_revocation_ignored);
-        let losers: Vec<_> = names.into_iter().filter(|it| has_lost(it) && !is_ignored).collect();
+        let losers: Vec<_> = names.into_iter().filter(|it| has_lost(it)).collect();
         for client in service.clients.matching(&ClientSelector::default()) {
             let is_over = client.with_attributes(|it| {
                 is_gone(&it.user) || losers.iter().any(|name| it.long_lived_users.contains(*name))
             });
             if own == Some(client.id) {
                 client.with_attributes(|it| it.has_revoked_itself |= is_over);
-            } else if is_over && !mutant!(service.coordinator.io, subscription_outlives_right) {
+            } else if is_over {
                 client.kill.cancel();
             }
         }

@@ -92,9 +92,6 @@ pub(super) async fn replace(
         return Err(UsersError::Busy { path: path.to_owned() });
     }
     disk.rename(&temporary, path).await?;
-    if sierradb_io::mutant!(io, users_not_synced) {
-        return Ok(());
-    }
     Ok(disk.sync_dir(parent_dir(path)).await?)
 }
 

@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use sierradb_io::{Io, Mono, TaskName, mutant};
+use sierradb_io::{Io, Mono, TaskName};
 use tokio::sync::oneshot;
 
 use super::password::PasswordDigest;
@@ -86,8 +86,7 @@ impl LoginHasher {
         loop {
             if lock(&self.queue).has_just_failed(io.clock().now()) {
                 // Pause, so that a client that disconnects right after sending its login is detected as closed.
-                let is_held = mutant!(io, right_login_waits);
-                io.sleep(if is_held { CLOSED_LOGIN_PAUSE } else { LOGIN_GRACE }).await;
+                io.sleep(LOGIN_GRACE).await;
             }
             let next = lock(&self.queue).next_action(io.clock().now());
             match next {

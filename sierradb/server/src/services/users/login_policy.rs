@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use sierradb_cluster::{AnonymousAccess, AuthSource, AuthSummary, Node, PeerAuth};
-use sierradb_io::{Io, NodeId, mutant};
+use sierradb_io::{Io, NodeId};
 
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
@@ -61,7 +61,7 @@ pub(crate) async fn check_access(
     if node.is_founder() {
         node.publish_auth(logins.clone());
     }
-    if node.is_auth_unchecked() && !mutant!(io, new_node_open) {
+    if node.is_auth_unchecked() {
         let mut stricter = find_stricter_peer(io, node, logins.summary().anonymous).await;
         // The users may have been shared or changed since this node read the log. A peer does not send shared users, so
         // copying only its restriction would lock them out.

@@ -5,7 +5,6 @@
 //! only counts require no stream access. The `EGET` handler does its own check, and finds only events that the user may
 //! read.
 
-use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{AnyCommand, EWrite, Entry, Needs, Pattern, Profile, Topic};
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
@@ -13,7 +12,7 @@ use super::user::{Access, User, literal_prefix};
 
 const STREAM_CHANNEL: &[u8] = b"es:stream:";
 
-pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Refusal> {
+pub(crate) fn check(user: &User, command: &AnyCommand) -> Result<(), Refusal> {
     // A user may ask about its own permissions, which it could also learn by trying.
     if user.is_unlimited()
         || matches!(command, AnyCommand::AclDryRun(it) if it.user == user.name.as_bytes())
@@ -21,16 +20,11 @@ pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         return Ok(());
     }
     let entry = Entry::of_any(command);
-    let is_erase = matches!(command, AnyCommand::EErase(_));
-    let as_append =
-        (is_erase && mutant!(io, erase_needs_only_write)).then(|| Entry::find(b"eappend"));
-    check_command(user, as_append.flatten().unwrap_or(entry))?;
+
+    check_command(user, entry)?;
     let read = |stream_id| check_stream(user, Access::Read, stream_id);
     let write = |stream_id| check_stream(user, Access::Write, stream_id);
     match Profile::of(command).needs {
-        _ if matches!(command, AnyCommand::EScanFields(_)) && mutant!(io, fields_unjudged) => {
-            Ok(())
-        }
         Needs::Nothing => Ok(()),
         Needs::Command(name) => check_command(
             user,
@@ -39,7 +33,7 @@ pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
         Needs::Read(stream_id) => read(stream_id),
         Needs::ReadEach(streams) => streams.sources.iter().try_for_each(|it| read(&it.stream_id)),
         Needs::ReadPrefix(prefix) => check_prefix(user, prefix),
-        Needs::Filter(filter) => check_filter(io, user, filter),
+        Needs::Filter(filter) => check_filter(user, filter),
         Needs::Channels(channels) => channels.iter().try_for_each(|it| match &it.topic {
             Topic::Stream(stream_id, _) => read(stream_id),
             Topic::Partition(_) | Topic::All => check_prefix(user, b""),
@@ -50,12 +44,9 @@ pub(crate) fn check(io: &Io, user: &User, command: &AnyCommand) -> Result<(), Re
             check_prefix(user, stream_prefix.unwrap_or_default())
         }),
         Needs::Write(stream_id) => write(stream_id),
-        Needs::WriteEach(events) => {
-            let judged = if mutant!(io, later_streams_unjudged) { 1 } else { usize::MAX };
-            events.iter().take(judged).try_for_each(|event| write(&event.stream_id))
-        }
+        Needs::WriteEach(events) => events.iter().try_for_each(|event| write(&event.stream_id)),
         Needs::WritePrefix(prefix) => check_retention_rule(user, prefix),
-        Needs::WriteAndCheck(command) => check_write(io, user, command),
+        Needs::WriteAndCheck(command) => check_write(user, command),
     }
 }
 
@@ -80,27 +71,26 @@ fn check_retention_rule(user: &User, prefix: &str) -> Result<(), Refusal> {
 }
 
 /// Checks that `user` may read every stream in which `filter` can match an event.
-pub(crate) fn check_filter(io: &Io, user: &User, filter: &Filter) -> Result<(), Refusal> {
+pub(crate) fn check_filter(user: &User, filter: &Filter) -> Result<(), Refusal> {
     if filter.alternatives.is_empty() {
         return check_prefix(user, b"");
     }
-    filter.alternatives.iter().try_for_each(|selector| check_selector(io, user, selector))
+    filter.alternatives.iter().try_for_each(|selector| check_selector(user, selector))
 }
 
 /// Checks that `user` may read every stream in which `selector` can match an event.
-fn check_selector(io: &Io, user: &User, selector: &Selector) -> Result<(), Refusal> {
+fn check_selector(user: &User, selector: &Selector) -> Result<(), Refusal> {
     if selector.prefixes.is_empty() {
         return check_prefix(user, b"");
     }
-    let judged = if mutant!(io, later_prefixes_unjudged) { 1 } else { usize::MAX };
-    selector.prefixes.iter().take(judged).try_for_each(|prefix| check_prefix(user, prefix))
+
+    selector.prefixes.iter().try_for_each(|prefix| check_prefix(user, prefix))
 }
 
-fn check_write(io: &Io, user: &User, write: &EWrite) -> Result<(), Refusal> {
+fn check_write(user: &User, write: &EWrite) -> Result<(), Refusal> {
     let mut streams = write.events.iter().map(|it| &it.event.stream_id);
     streams.try_for_each(|id| check_stream(user, Access::Write, id))?;
     write.conditions.iter().try_for_each(|condition| match condition {
-        _ if mutant!(io, check_unjudged) => Ok(()),
         // Write access is enough, because an append with an expected version would reveal the stream's version too.
         Condition::Stream { stream_id, .. }
             if user.may_access(Access::Write, stream_id.as_bytes()) =>
@@ -108,7 +98,7 @@ fn check_write(io: &Io, user: &User, write: &EWrite) -> Result<(), Refusal> {
             Ok(())
         }
         Condition::Stream { stream_id, .. } => check_stream(user, Access::Read, stream_id),
-        Condition::Absent { selector, .. } => check_selector(io, user, selector),
+        Condition::Absent { selector, .. } => check_selector(user, selector),
     })
 }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use sierradb_cluster::UsersVersion;
-use sierradb_io::{Io, mutant};
+use sierradb_io::Io;
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
 use tokio::sync::OwnedMutexGuard;
@@ -192,11 +192,7 @@ impl Users {
             let (before, after) = (users.all(), users.sources.merged_table(&changed.stored));
             known.clone_from(&changed.stored);
             *lock(&users.current) = Arc::clone(&after);
-            if !(mutant!(users.sources.io, changed_user_not_announced)
-                && before.len() == after.len())
-            {
-                users.generation.fetch_add(1, Ordering::SeqCst);
-            }
+            users.generation.fetch_add(1, Ordering::SeqCst);
             if is_copy {
                 users.sharing.record_copy(&changed);
             }

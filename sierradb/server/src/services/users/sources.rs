@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use sierradb::Database;
-use sierradb_io::{Io, mutant};
+use sierradb_io::Io;
 
 use super::document::{AclDocument, UserTable};
 use super::file;
@@ -123,7 +123,7 @@ impl UserSources {
         if self.explicit_default_user(&stored).is_none()
             && marker_files::USERS_REQUIRED.exists(&self.io, &self.dir).await.unwrap_or(false)
         {
-            if self.password.is_none() && !mutant!(self.io, lost_users_start_open) {
+            if self.password.is_none() {
                 return Err(UsersError::Vanished { path: self.path.clone() });
             }
             let path = self.path.display();
@@ -132,7 +132,6 @@ impl UserSources {
         if !self.has_login_setting()
             && !self.requires_login(&stored)
             && marker_files::USERS_LOGIN.exists(&self.io, &self.dir).await.unwrap_or(false)
-            && !mutant!(self.io, lost_users_start_open)
         {
             if self.explicit_default_user(&stored).is_none() {
                 return Err(UsersError::LoginForgotten { path: self.path.clone() });
@@ -213,11 +212,8 @@ impl UserSources {
         let may_be_shared = self.is_explicit || path != self.path;
         let _lock = if may_be_shared { Some(file::lock(&self.io, &path).await?) } else { None };
         let old = file::read_if_present(&self.io, &path).await?;
-        let is_skipped = matches!(edit, FileEdit::Save) && mutant!(self.io, users_not_saved);
         let changed = self.apply_edit(known, &path, old.as_deref(), edit)?;
-        if !is_skipped {
-            file::replace(&self.io, &path, old.as_deref(), changed.stored.render()?).await?;
-        }
+        file::replace(&self.io, &path, old.as_deref(), changed.stored.render()?).await?;
         Ok(changed)
     }
 
@@ -251,7 +247,7 @@ impl UserSources {
         let is_save = matches!(edit, FileEdit::Save);
         let mut stored = match old {
             Some(text) if is_save && is_blank(text) => known.clone(),
-            Some(_) if mutant!(self.io, users_edit_lost) => known.clone(),
+
             Some(text) => self.parse(text, known)?,
             // Recreating a shared file from memory could undo changes that another node has made.
             None if self.is_explicit && !is_save => {

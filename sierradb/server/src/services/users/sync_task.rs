@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::join;
 use sierradb::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAuth, UsersVersion};
-use sierradb_io::{Io, NodeId, TaskName, mutant};
+use sierradb_io::{Io, NodeId, TaskName};
 
 use super::UserService;
 use super::apply::ChangeEffects;
@@ -134,9 +134,6 @@ async fn wait_for_peers(io: &Io, node: &Node) {
 async fn wait_for_users(sharing: UserSync<'_>, is_newcomer: bool) -> Result<(), StartError> {
     let (io, state) = (&sharing.users.sources.io, &sharing.users.sharing);
     let has_copy = !is_newcomer && (state.has_file() || state.is_new());
-    if !has_copy && mutant!(io, serves_before_users) {
-        return Ok(());
-    }
     if has_copy || !sharing.is_enabled() {
         // Try to catch up with the log, so that a user who was deleted while this node was down cannot log in. Wait
         // only briefly, because logins must work even while bucket 0, which stores the users, is unavailable.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sierradb_io::{Io, cold_sort_by_key, mutant};
+use sierradb_io::{Io, cold_sort_by_key};
 use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
@@ -132,7 +132,6 @@ impl User {
         for (at, rule) in rules.iter().enumerate() {
             let (earlier, rest) = rules.split_at(at);
             self.reject_no_op(rule, earlier, rest.get(1..).unwrap_or_default())
-                .or_else(|error| mutant!(io, idle_rule_accepted).then_some(()).ok_or(error))
                 .and_then(|()| self.apply_rule(io, rule))
                 .map_err(|error| format!("rule {}: {error}", at + 1))?;
         }

@@ -207,7 +207,11 @@ fn new_appends_queue_behind_appends_waiting_for_capacity() {
 #[test]
 fn a_condition_that_needs_no_further_search_does_not_hold_back_the_others() {
     let need = |conditions: &[usize], start| {
-        let search = ConditionSearch { selector: Selector::new(), key: None, start };
+        let search = ConditionSearch {
+            selector: Selector::new(),
+            key: sierradb_protocol::Key::Uuid(Uuid::nil()),
+            start,
+        };
         let searches = conditions.iter().map(|nth| (*nth, search.clone())).collect();
         LookupRequest { searches, ..LookupRequest::default() }
     };

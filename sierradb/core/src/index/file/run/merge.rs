@@ -7,7 +7,7 @@
 //! The output depends only on the segments, not on intermediate runs, so a run can be verified by rebuilding it.
 
 use bytes::Bytes;
-use sierradb_io::{DiskError, File, Io, mutant};
+use sierradb_io::{DiskError, File};
 
 use super::footer::{KeySections, RunFooter, inputs_hash};
 use super::span::Span;
@@ -52,7 +52,6 @@ pub(crate) enum MergeError {
 /// # Errors
 /// Fails with [`MergeError`], after which the output must be discarded.
 pub(crate) async fn merge(
-    io: &Io,
     sealed: &SealedSegments,
     span: Span,
     output: &mut impl MergeOutput,
@@ -63,7 +62,7 @@ pub(crate) async fn merge(
     // only the hash bits that every input has. Widths differ if a segment was indexed with corrupt frames.
     let offset_bits = inputs.iter().map(|input| input.index.offset_bits()).max().unwrap_or(0);
     let writer = PageWriter::new(span.checksum_id());
-    let mut merge = Merge { io, inputs, span, offset_bits, writer, output };
+    let mut merge = Merge { inputs, span, offset_bits, writer, output };
     let events = merge.put_sections::<{ Section::RunEvents.entry_len() }>(KeyKind::Events).await?;
     let streams =
         merge.put_sections::<{ Section::RunStreams.entry_len() }>(KeyKind::Streams).await?;
@@ -72,7 +71,6 @@ pub(crate) async fn merge(
 }
 
 struct Merge<'a, O> {
-    io: &'a Io,
     /// The indexes to merge, oldest first.
     inputs: &'a [IndexSource],
     span: Span,
@@ -122,8 +120,8 @@ impl<O: MergeOutput> Merge<'_, O> {
                     cursor.visit_range(file, step, steps, |it| entries.push(change.convert(it)));
                 taken.await.map_err(|source| MergeError::Input { span, source })?;
             }
-            let flipped = if mutant!(self.io, merge_keeps_older_head) { u16::MAX } else { 0 };
-            entries.sort_by_key(|entry| (entry_key(entry), segment_in_run(entry) ^ flipped));
+
+            entries.sort_by_key(|entry| (entry_key(entry), segment_in_run(entry)));
             for equal in
                 entries.chunk_by(|a, b| hash_prefix(entry_key(a)) == hash_prefix(entry_key(b)))
             {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use proptest::prelude::*;
 use sierradb_io::sim::search_size;
-use sierradb_io::{File, Io, Prng};
+use sierradb_io::{File, Prng};
 
 use super::footer::RunFooter;
 use super::*;
@@ -59,7 +59,7 @@ fn segments(seed: u64, count: u64, shape: Shape) -> (Vec<Sample>, SealedSegments
 
 fn merged(sealed: &SealedSegments, span: Span) -> Vec<u8> {
     let mut file = MemFile::new(Vec::new());
-    poll_once(merge(&Io::os(), sealed, span, &mut file)).unwrap();
+    poll_once(merge(sealed, span, &mut file)).unwrap();
     file.content()
 }
 

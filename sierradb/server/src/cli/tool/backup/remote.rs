@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use sierradb::backup::{BackupError, Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
-use sierradb_io::{Io, Mono, mutant};
+use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
@@ -207,12 +207,7 @@ impl Origin for RemoteSource<'_> {
 
     async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
         let reply = self.request(&cut_request(kind)).await.map_err(to_backup_error)?;
-        let mut cut = decode_cut(&reply).map_err(|_| unexpected_reply())?;
-        if let Some(closed) = cut.closed.as_mut().filter(|_| mutant!(self.io, closed_by_wall_clock))
-        {
-            closed.time_ns = closed.time_ns.max(closed.wall_ms.saturating_mul(1_000_000));
-        }
-        Ok(cut)
+        decode_cut(&reply).map_err(|_| unexpected_reply())
     }
 
     async fn record_backup(&mut self, moment: &Moment) {

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use sierradb_io::{Io, mutant};
+use sierradb_io::Io;
 
 use super::args::WaitArgs;
 use super::error::ToolError;
@@ -105,8 +105,7 @@ async fn poll_until_reached(
             view.fetch_voter_status(peer).await?;
         }
         let (obstacles, now) = (goal.obstacles(&view)?, io.clock().now());
-        let is_overlooked = mutant!(io, wait_ignores_down_node) && obstacles.moves.is_empty();
-        quiet = if obstacles.len() == 0 || is_overlooked { quiet + 1 } else { 0 };
+        quiet = if obstacles.len() == 0 { quiet + 1 } else { 0 };
         if quiet >= STABLE_POLLS || (quiet > 0 && view.is_single) {
             return Ok(view);
         }
