@@ -43,8 +43,6 @@ pub enum Refusal {
     NoClusterSupport,
     #[error("No such client")]
     NoSuchClient,
-    #[error("max number of clients reached")]
-    TooManyClients,
     #[error("MULTI calls can not be nested")]
     NestedMulti,
     #[error("{command} without MULTI")]
@@ -266,8 +264,6 @@ pub enum Refusal {
     NoMoment,
     #[error("there is no group '{group}': create it with EGROUP CREATE")]
     NoSuchGroup { group: GroupName },
-    #[error("group '{group}' exists with other arguments: use another name, or delete it first")]
-    GroupExists { group: GroupName },
     #[error(
         "group '{group}' exists with other arguments: the request differs in {}. Use another name, or change the group with EGROUP UPDATE or EGROUP SEEK",
         .options.join(", ")
@@ -442,7 +438,6 @@ impl Refusal {
             | Self::NoClusterSupport
             | Self::OrderedInCluster
             | Self::NoSuchClient
-            | Self::TooManyClients
             | Self::NestedMulti
             | Self::WithoutMulti { .. }
             | Self::NoWatch
@@ -492,7 +487,6 @@ impl Refusal {
             | Self::WriteKeyMissing
             | Self::PositionAhead { .. }
             | Self::OldLeader { .. }
-            | Self::GroupExists { .. }
             | Self::GroupDiffers { .. }
             | Self::GroupFiltersTooLarge { .. }
             | Self::TooManyGroups { .. }
