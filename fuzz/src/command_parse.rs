@@ -1,7 +1,7 @@
 //! Fuzzes the round trip between arguments and commands.
 
 use bytes::Bytes;
-use sierradb_protocol::{AnyCommand, Condition, FilterError, Value, check_tags};
+use sierradb_protocol::{Command, Condition, FilterError, Value, check_tags};
 
 /// The maximum length of an error message. It allows for the fixed text and a few quoted arguments. Each argument is
 /// truncated to 128 bytes, but can triple in size when converted to text.
@@ -14,11 +14,11 @@ const ERROR_MAX_BYTES: usize = 2048;
 /// Panics if a command changes in a round trip or exceeds a filter limit, or if an error message is too long.
 pub fn command_parse(bytes: &[u8]) {
     let words: Vec<_> = bytes.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
-    match AnyCommand::from_args(&words) {
+    match Command::from_args(&words) {
         Ok(command) => {
             assert_eq!(check_limits(&command), Ok(()), "the parser enforces every limit");
             let written = command.to_args();
-            let reparsed = AnyCommand::from_args(&written);
+            let reparsed = Command::from_args(&written);
             assert_eq!(reparsed.as_ref(), Ok(&command), "parse ∘ write = identity");
         }
         Err(error) => {
@@ -29,12 +29,12 @@ pub fn command_parse(bytes: &[u8]) {
     }
 }
 
-fn check_limits(command: &AnyCommand) -> Result<(), FilterError> {
+fn check_limits(command: &Command) -> Result<(), FilterError> {
     match command {
-        AnyCommand::EReadFiltered(read) => read.filter.check(),
-        AnyCommand::EAllFiltered(read) => read.filter.check(),
-        AnyCommand::EPSubFiltered(subscription) => subscription.filter.check(),
-        AnyCommand::EWrite(write) => {
+        Command::ERead(read) => read.filter.check(),
+        Command::EAll(read) => read.filter.check(),
+        Command::EPSub(subscription) => subscription.filter.check(),
+        Command::EWrite(write) => {
             Condition::check_all(&write.conditions)?;
             write.events.iter().try_for_each(|event| check_tags(&event.tags))
         }

@@ -15,7 +15,7 @@ use crate::stream_id::{EventName, StreamId};
 
 /// A cursor over the arguments that follow the command name.
 #[derive(Debug)]
-pub struct Args<'a> {
+pub(crate) struct Args<'a> {
     command: &'static str,
     subcommand: Option<&'static str>,
     words: RequestWords<'a>,
@@ -25,39 +25,39 @@ pub struct Args<'a> {
 
 /// An upper-case copy of an argument, stored on the stack. It is empty if the argument is too long to be a keyword.
 #[derive(Debug, Clone, Copy)]
-pub struct Upper {
+pub(crate) struct Upper {
     bytes: [u8; KEYWORD_MAX_BYTES],
     len: usize,
 }
 
 impl<'a> Args<'a> {
     /// Creates a cursor at the start of `words`. `command` is the name used in error messages.
-    pub fn new(command: &'static str, words: RequestWords<'a>) -> Self {
+    pub(crate) fn new(command: &'static str, words: RequestWords<'a>) -> Self {
         Self { command, subcommand: None, words, key_rule: KeyRule::WholeName }
     }
 
     /// Sets the subcommand name to use in subsequent error messages.
-    pub fn enter(&mut self, subcommand: &'static str) {
+    pub(crate) fn enter(&mut self, subcommand: &'static str) {
         self.subcommand = Some(subcommand);
     }
 
     /// Returns the command name in upper case.
-    pub fn command(&self) -> &'static str {
+    pub(crate) fn command(&self) -> &'static str {
         self.command
     }
 
     /// Returns the number of remaining arguments.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.words.len()
     }
 
     /// Returns true if no arguments remain.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.words.len() == 0
     }
 
     /// Returns the next argument without consuming it.
-    pub fn peek(&self) -> Option<Word<'a>> {
+    pub(crate) fn peek(&self) -> Option<Word<'a>> {
         self.words.peek()
     }
 
@@ -67,7 +67,7 @@ impl<'a> Args<'a> {
     }
 
     /// Consumes the next argument, if there is one.
-    pub fn next_word(&mut self) -> Option<Word<'a>> {
+    pub(crate) fn next_word(&mut self) -> Option<Word<'a>> {
         self.words.next()
     }
 
@@ -76,7 +76,7 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Returns [`ParseError::WrongArity`] if no arguments remain.
-    pub fn word(&mut self) -> Result<Word<'a>, ParseError> {
+    pub(crate) fn word(&mut self) -> Result<Word<'a>, ParseError> {
         self.words.next().ok_or_else(|| self.wrong_arity())
     }
 
@@ -85,7 +85,7 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Returns [`ParseError::MissingValue`] if no arguments remain.
-    pub fn value(&mut self, option: &'static str) -> Result<Word<'a>, ParseError> {
+    pub(crate) fn value(&mut self, option: &'static str) -> Result<Word<'a>, ParseError> {
         match self.words.next() {
             Some(word) => Ok(word),
             None => Err(ParseError::MissingValue { option }),
@@ -97,7 +97,7 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Fails if the value is missing or `read` returns `None`.
-    pub fn read<T>(
+    pub(crate) fn read<T>(
         &mut self,
         option: &'static str,
         read: impl FnOnce(&[u8]) -> Option<T>,
@@ -112,7 +112,11 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Fails if the value is missing or is not a UUID.
-    pub fn uuid(&mut self, option: &'static str, what: &'static str) -> Result<Uuid, ParseError> {
+    pub(crate) fn uuid(
+        &mut self,
+        option: &'static str,
+        what: &'static str,
+    ) -> Result<Uuid, ParseError> {
         self.read(option, parse_uuid, |word| ParseError::InvalidUuid { what, word })
     }
 
@@ -121,7 +125,7 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Fails if the argument is missing or is not a valid stream id.
-    pub fn stream_id(&mut self) -> Result<StreamId, ParseError> {
+    pub(crate) fn stream_id(&mut self) -> Result<StreamId, ParseError> {
         let word = self.word()?;
         StreamId::from_bytes(word.to_bytes()).map_err(ParseError::StreamId)
     }
@@ -131,7 +135,7 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Fails if the argument is missing or is not a valid event name.
-    pub fn event_name(&mut self) -> Result<EventName, ParseError> {
+    pub(crate) fn event_name(&mut self) -> Result<EventName, ParseError> {
         let word = self.word()?;
         EventName::from_bytes(word.to_bytes()).map_err(ParseError::EventName)
     }
@@ -141,19 +145,19 @@ impl<'a> Args<'a> {
     /// # Errors
     ///
     /// Returns [`ParseError::WrongArity`] if any remain.
-    pub fn finish(&self) -> Result<(), ParseError> {
+    pub(crate) fn finish(&self) -> Result<(), ParseError> {
         if self.is_empty() { Ok(()) } else { Err(self.wrong_arity()) }
     }
 
     /// Returns the error for too few or too many arguments.
-    pub fn wrong_arity(&self) -> ParseError {
+    pub(crate) fn wrong_arity(&self) -> ParseError {
         ParseError::WrongArity { command: self.command, subcommand: self.subcommand }
     }
 }
 
 impl Upper {
     /// Converts `word` to upper case.
-    pub fn of(word: &[u8]) -> Self {
+    pub(crate) fn of(word: &[u8]) -> Self {
         match pack_upper(word) {
             Some(key) => Self { bytes: key.to_be_bytes(), len: word.len() },
             None => Self { bytes: [0; KEYWORD_MAX_BYTES], len: 0 },
@@ -161,7 +165,7 @@ impl Upper {
     }
 
     /// Returns the upper-case bytes.
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
     }
 }
@@ -171,7 +175,11 @@ impl Upper {
 /// # Errors
 ///
 /// Returns [`ParseError::AlreadySpecified`] if the option appeared before, even with the same or an empty value.
-pub fn set_once<T>(slot: &mut Option<T>, option: &'static str, value: T) -> Result<(), ParseError> {
+pub(crate) fn set_once<T>(
+    slot: &mut Option<T>,
+    option: &'static str,
+    value: T,
+) -> Result<(), ParseError> {
     if slot.is_some() {
         return Err(ParseError::AlreadySpecified { option });
     }

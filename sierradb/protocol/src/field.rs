@@ -6,7 +6,6 @@ pub(crate) const FIELD_COUNT: usize = EventField::ALL.len();
 
 /// A field of an event, as named in replies and in the `FIELDS` option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum EventField {
     /// The id of the event.
     EventId,

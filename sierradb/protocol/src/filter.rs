@@ -35,7 +35,6 @@ pub enum FilterError {
 /// Matches events by name, stream id prefix and tags. An event must satisfy all three criteria, and an empty list
 /// matches every event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Selector {
     /// The event names to match. An event must have one of them.
     pub names: Vec<Bytes>,
@@ -127,7 +126,6 @@ impl fmt::Display for Selector {
 
 /// Selects the events that a read returns. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Filter {
     /// The selectors, of which an event must match at least one. An empty list matches every event.
     pub alternatives: Vec<Selector>,

@@ -27,7 +27,6 @@ impl Key {
 
 /// Decides which part of a stream id gives the stream its default partition key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeyRule {
     /// The partition key is derived from the whole stream id.
     #[default]

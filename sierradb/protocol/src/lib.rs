@@ -2,7 +2,7 @@
 //!
 //! The server, the Rust client, the fuzzers and the simulator share this crate, so they agree on every request and reply.
 //!
-//! - [`command`] parses a [`Request`] into an [`AnyCommand`], and turns a command back into arguments.
+//! - [`command`] parses a [`Request`] into a [`Command`], and turns a command back into arguments.
 //! - [`reply`] writes replies to a [`Sink`] and reads them from a [`Value`].
 //! - [`ParseError`] and [`Refusal`] are the error replies. Each has an [`ErrorCode`].
 //! - [`id`] maps streams and UUIDs to partitions, and [`limits`] has the limits of the protocol.
@@ -35,8 +35,8 @@ mod stream_id;
 mod value;
 mod version;
 
-pub use args::{Args, Upper, parse_number, set_once};
-pub use command::{AnyCommand, Command};
+pub use args::parse_number;
+pub use command::Command;
 pub use cursor::{Cursor, CursorFault};
 pub use error_code::{ErrorCode, Retry};
 pub use field::{EventField, FieldList};

@@ -34,6 +34,9 @@ pub const SUGGEST_MAX_BYTES: usize = 32;
 /// The maximum number of bits for `ACL GENPASS`, as in Redis.
 pub const PASSWORD_MAX_BITS: u16 = 4_096;
 
+/// The default number of bits for `ACL GENPASS`, as in Redis.
+pub const PASSWORD_DEFAULT_BITS: u16 = 256;
+
 /// Longest tag, and longest value of `NAME` or `PREFIX` in a filter, in bytes. A longer one is refused.
 pub const TAG_MAX_BYTES: usize = 255;
 

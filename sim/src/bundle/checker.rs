@@ -15,7 +15,7 @@ use std::path::Path;
 use sierradb::DatabaseOptions;
 use sierradb_io::sim::SimHost;
 use sierradb_protocol::command::ERetain;
-use sierradb_protocol::{AnyCommand, KeyRule, PartitionId, StreamId};
+use sierradb_protocol::{Command, KeyRule, PartitionId, StreamId};
 use uuid::Uuid;
 
 pub(super) use self::appends::merge_appends;
@@ -93,9 +93,9 @@ impl ReplayChecker {
         }
         match command {
             _ if exchange.outcome() != "ok" => None,
-            AnyCommand::EGroup(command) => self.check_group(command, reply),
-            AnyCommand::ETrim(trim) => Some(self.check_trim(trim, reply)),
-            AnyCommand::ERetain(rule @ ERetain::Set(_)) => {
+            Command::EGroup(command) => self.check_group(command, reply),
+            Command::ETrim(trim) => Some(self.check_trim(trim, reply)),
+            Command::ERetain(rule @ ERetain::Set(_)) => {
                 self.retained.extend(rule.prefix().map(str::to_owned));
                 None
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sierradb_io::{Io, Stream};
 use sierradb_protocol::command::Flag;
-use sierradb_protocol::{AnyCommand, Command, Value};
+use sierradb_protocol::{Command, Value};
 
 use crate::roles::split_args;
 use crate::violation::{CheckResult, Violation};
@@ -20,14 +20,14 @@ pub(super) struct Connection {
     /// The RESP version, if it is known.
     resp: Option<u8>,
     /// The requests since `MULTI`, while a transaction is open.
-    queue: Option<Vec<AnyCommand>>,
+    queue: Option<Vec<Command>>,
 }
 
 /// A request with its reply.
 pub(super) struct Exchange {
-    pub(super) command: AnyCommand,
+    pub(super) command: Command,
     /// For `EXEC`, the requests of its transaction.
-    pub(super) queued: Vec<AnyCommand>,
+    pub(super) queued: Vec<Command>,
     pub(super) reply: Value,
     pub(super) reply_len: usize,
 }
@@ -51,7 +51,7 @@ impl Connection {
     }
 
     /// Sends a request in the RESP version `resp`, and waits for its reply.
-    pub(super) async fn request(&mut self, command: AnyCommand, resp: u8) -> CheckResult<Exchange> {
+    pub(super) async fn request(&mut self, command: Command, resp: u8) -> CheckResult<Exchange> {
         if self.queue.is_none() && self.resp.replace(resp) != Some(resp) {
             self.round_trip(&[split_args(&format!("HELLO {resp}"))]).await?;
         }

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sierradb_protocol::Command;
 use sierradb_protocol::command::{Acl, ClientCommand, Profile};
-use sierradb_protocol::{AnyCommand, Command};
 
 use super::data::BundledLog;
 use super::record::{OmitReason, RecordedRequest, Recording};
@@ -97,7 +97,7 @@ fn request_steps<'a>(record: &'a Recording, values: &mut ArgSubstitutes) -> Vec<
                 .then_some("part of an incomplete transaction"));
         if obstacle.is_some() || op.ends_transaction() {
             queueing.remove(&id);
-        } else if command == Some(Command::Multi.into()) {
+        } else if command == Some(Command::Multi) {
             queueing.insert(id);
         }
         let blocks = command.is_some_and(|it| Profile::of(&it).block_ms.is_some());
@@ -117,9 +117,9 @@ fn request_steps<'a>(record: &'a Recording, values: &mut ArgSubstitutes) -> Vec<
     items
 }
 
-fn skip_reason(op: &RecordedRequest, command: Option<&AnyCommand>) -> Option<&'static str> {
+fn skip_reason(op: &RecordedRequest, command: Option<&Command>) -> Option<&'static str> {
     Some(match (op.omitted, op.outcome.as_str(), command) {
-        (Some(OmitReason::Secret), ..) | (.., Some(AnyCommand::Base(Command::Acl(Acl::Load)))) => {
+        (Some(OmitReason::Secret), ..) | (.., Some(Command::Acl(Acl::Load))) => {
             "users and secrets are not recorded"
         }
         (Some(OmitReason::Rejected), ..) | (_, "NOPERM" | "NOAUTH", _) => {
@@ -135,9 +135,9 @@ fn skip_reason(op: &RecordedRequest, command: Option<&AnyCommand>) -> Option<&'s
         (.., None) => "this simulator cannot parse it",
         (
             ..,
-            Some(AnyCommand::Base(Command::Client(
+            Some(Command::Client(
                 ClientCommand::Reply(_) | ClientCommand::Kill(_) | ClientCommand::KillAddress(_),
-            ))),
+            )),
         ) => "would mute or close the replay's connections",
         _ => return None,
     })

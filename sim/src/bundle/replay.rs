@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use sierradb_io::Io;
 use sierradb_io::sim::{SimConfig, SimHost, run_with};
 use sierradb_protocol::command::{AppendEvent, EGroup, ETrim, EWrite, Profile, WriteEvent};
-use sierradb_protocol::{AnyCommand, EventName, ExpectedVersion, GroupName, Key, StreamId};
+use sierradb_protocol::{Command, EventName, ExpectedVersion, GroupName, Key, StreamId};
 use sierradb_server::Server;
 use sierradb_server::config::Config;
 use uuid::Uuid;
@@ -137,7 +137,7 @@ impl Replay<'_> {
         };
         let blocks = Profile::of(&command).block_ms.is_some();
         self.wait_until(if blocks { op.end_us() } else { op.t_us }).await;
-        if let AnyCommand::EGroup(EGroup::Read(read)) = &command
+        if let Command::EGroup(EGroup::Read(read)) = &command
             && op.outcome == "ok"
             && !self.checker.has_group(&read.group)
         {
@@ -163,7 +163,7 @@ impl Replay<'_> {
 
     /// Creates a group in place of one that is older than the record, whose definition the bundle redacts.
     async fn substitute_group(&mut self, name: &GroupName) -> CheckResult {
-        let create = AnyCommand::from_args(&split_args(&format!("EGROUP CREATE {name} FROM 0")));
+        let create = Command::from_args(&split_args(&format!("EGROUP CREATE {name} FROM 0")));
         let exchange = self.request(OWN_CONNECTION, create.expect("the name is valid"), 3).await?;
         let caveat = "a group from before the record was replaced with one that reads all events from the start";
         self.report.caveats.insert(caveat.to_owned());
@@ -184,7 +184,7 @@ impl Replay<'_> {
     }
 
     /// Sends a request that restores bundled data, and returns whether it has succeeded.
-    async fn restore(&mut self, command: Option<AnyCommand>) -> CheckResult<bool> {
+    async fn restore(&mut self, command: Option<Command>) -> CheckResult<bool> {
         let outcome = match command {
             Some(command) => self.request(OWN_CONNECTION, command, 3).await?.outcome(),
             None => "invalid name",
@@ -199,7 +199,7 @@ impl Replay<'_> {
     async fn request(
         &mut self,
         id: ConnectionId,
-        command: AnyCommand,
+        command: Command,
         resp: u8,
     ) -> CheckResult<Exchange> {
         let mut connection = match self.connections.remove(&id) {
@@ -227,7 +227,7 @@ impl Replay<'_> {
 }
 
 /// Returns the write that stores `events` again.
-fn write_command(events: &[SeenEvent]) -> Option<AnyCommand> {
+fn write_command(events: &[SeenEvent]) -> Option<Command> {
     let event = |it: &SeenEvent| {
         // Only the server may write the notice of an erasure, so another event takes its place.
         let name =
@@ -246,12 +246,13 @@ fn write_command(events: &[SeenEvent]) -> Option<AnyCommand> {
     };
     let key = Key::Uuid(Uuid::from_u128(events.first()?.partition_key));
     let events = events.iter().map(event).collect::<Option<_>>()?;
-    Some(AnyCommand::EWrite(EWrite::new(None, Some(key), Vec::new(), events)))
+    Some(Command::EWrite(EWrite::new(None, Some(key), Vec::new(), events)))
 }
 
-fn trim_command(last: &SeenEvent) -> Option<AnyCommand> {
+fn trim_command(last: &SeenEvent) -> Option<Command> {
     let trim = ETrim::before(StreamId::from_bytes(last.stream.clone()).ok()?, last.version + 1);
-    Some(AnyCommand::ETrim(trim.force().partition_key(Uuid::from_u128(last.partition_key))))
+    let partition_key = Some(Uuid::from_u128(last.partition_key));
+    Some(Command::ETrim(ETrim { is_forced: true, partition_key, ..trim }))
 }
 
 /// Describes what the original server had or went through, and the replay lacks.

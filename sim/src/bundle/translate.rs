@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AllStart, EAllFiltered, EGroup, EWrite, GroupCreate, GroupSeek, GroupStart, Profile,
+    AllStart, EAll, EGroup, EWrite, GroupCreate, GroupSeek, GroupStart, Profile,
 };
-use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, GroupName, PartitionId};
+use sierradb_protocol::{Command, Cursor, Delivery, GroupName, PartitionId};
 
 use super::checker::ReplayChecker;
 use super::compare::acked_events;
@@ -28,41 +28,37 @@ impl IdTranslator {
     pub(super) fn translate_request(
         &self,
         op: &RecordedRequest,
-        mut command: AnyCommand,
+        mut command: Command,
         judge: &ReplayChecker,
-    ) -> Result<AnyCommand, &'static str> {
+    ) -> Result<Command, &'static str> {
         let has_succeeded = op.outcome == "ok";
         match &mut command {
-            AnyCommand::CheckedHello(it) if has_succeeded => {
-                return Ok(Command::Hello(it.hello.clone()).into());
-            }
-            AnyCommand::LayoutHello(it) if has_succeeded => it.database_id = None,
+            Command::Hello(it) if has_succeeded => it.database_id = None,
             // The restored events have ids that were derived from the real write id, so this would not be a retry.
-            AnyCommand::EWrite(it)
+            Command::EWrite(it)
                 if op.repeated
                     && it.write_id.is_some()
                     && !op.ids.iter().all(|id| self.ids.contains_key(id.as_bytes())) =>
             {
                 return Err("repeats a write that is not in the record");
             }
-            AnyCommand::EWrite(EWrite { after: Some(position), .. })
-            | AnyCommand::EGroup(
+            Command::EWrite(EWrite { after: Some(position), .. })
+            | Command::EGroup(
                 EGroup::Create(GroupCreate { start: Some(GroupStart::After(position)), .. })
                 | EGroup::Seek(GroupSeek { start: Some(GroupStart::After(position)), .. }),
             )
-            | AnyCommand::EAllFiltered(EAllFiltered {
-                start: Some(AllStart::Position(position)),
-                ..
-            }) if has_succeeded => {
+            | Command::EAll(EAll { start: Some(AllStart::Position(position)), .. })
+                if has_succeeded =>
+            {
                 position.time_ns =
                     judge.append_time_ns(position.partition.get(), position.sequence).unwrap_or(0);
             }
-            AnyCommand::EGroup(
+            Command::EGroup(
                 EGroup::Ack { group, delivery, next }
                 | EGroup::Release { group, delivery, next }
                 | EGroup::Park { group, delivery, sequence: next, .. },
             ) => self.translate_delivery(op, group, delivery, Some(next))?,
-            AnyCommand::EGroup(EGroup::Fail { group, delivery, sequence, .. }) => {
+            Command::EGroup(EGroup::Fail { group, delivery, sequence, .. }) => {
                 self.translate_delivery(op, group, delivery, sequence.as_mut())?
             }
             _ => {}
@@ -80,7 +76,7 @@ impl IdTranslator {
                 *word = own;
             }
         }
-        Ok(AnyCommand::from_args(&words).unwrap_or(command))
+        Ok(Command::from_args(&words).unwrap_or(command))
     }
 
     /// Replaces a recorded delivery, and a sequence in its batch, with those of the replay.
@@ -120,7 +116,7 @@ impl IdTranslator {
         let pairs = events.chain(op.subscription.iter().zip(exchange.reply.uuid()));
         self.ids
             .extend(pairs.map(|(recorded, own)| (recorded.clone().into(), own.to_string().into())));
-        if let AnyCommand::EGroup(EGroup::Read(read)) = &exchange.command
+        if let Command::EGroup(EGroup::Read(read)) = &exchange.command
             && let Some((delivery, next)) = op.delivery()
             && let Ok(Some(batch)) = judge.decode_batch(read, &exchange.reply)
         {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::AnyCommand;
+use sierradb_protocol::Command;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::data::BundledLog;
@@ -41,7 +41,7 @@ impl ArgSubstitutes {
     }
 
     /// Returns the request of `op`, or `None` if the record lacks it or this version cannot parse it.
-    pub(super) fn rebuild_command(&mut self, op: &RecordedRequest) -> Option<AnyCommand> {
+    pub(super) fn rebuild_command(&mut self, op: &RecordedRequest) -> Option<Command> {
         let names = op.cmd.iter().chain(&op.subcommand);
         let mut words: Vec<Bytes> = names.map(|it| it.clone().into()).collect();
         let mut left = MAX_BYTES;
@@ -54,7 +54,7 @@ impl ArgSubstitutes {
                 }
             });
         }
-        AnyCommand::from_args(&words).ok()
+        Command::from_args(&words).ok()
     }
 
     fn bytes_for_hash(&mut self, len: usize, hash: u64) -> Bytes {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use sierradb::DatabaseOptions;
 use sierradb_protocol::command::{EScan, EWrite};
-use sierradb_protocol::{AnyCommand, Command, ExpectedVersion, Key, StreamId};
+use sierradb_protocol::{Command, ExpectedVersion, Key, StreamId};
 
 use super::checker::merge_appends;
 use super::record::{RecordedRequest, Recording, ServerEvent};
@@ -110,19 +110,19 @@ pub fn vary_spec(spec: &RunSpec, seed: u64) -> RunSpec {
 }
 
 /// Returns the valid requests of the record, with each append or transaction as one `EWRITE`.
-fn recorded_commands(record: &Recording) -> impl Iterator<Item = (&RecordedRequest, AnyCommand)> {
+fn recorded_commands(record: &Recording) -> impl Iterator<Item = (&RecordedRequest, Command)> {
     let (mut values, mut queues) =
-        (ArgSubstitutes::default(), BTreeMap::<u64, Vec<AnyCommand>>::new());
+        (ArgSubstitutes::default(), BTreeMap::<u64, Vec<Command>>::new());
     record.ops.iter().filter_map(move |op| {
         let command = values.rebuild_command(op)?;
         if op.outcome == "queued" {
             queues.entry(op.conn).or_default().push(command);
             return None;
         }
-        let queued = queues.remove(&op.conn).filter(|_| command == Command::Exec.into());
+        let queued = queues.remove(&op.conn).filter(|_| command == Command::Exec);
         match merge_appends(queued.iter().flatten().chain([&command])) {
             Some(_) if matches!(op.outcome.as_str(), "INVALIDARG" | "ERR" | "EXECABORT") => None,
-            Some(write) => Some((op, AnyCommand::EWrite(write))),
+            Some(write) => Some((op, Command::EWrite(write))),
             None => Some((op, command)),
         }
     })
@@ -153,8 +153,8 @@ impl StreamTable {
         (to_u32(at), to_u32(streams.unwrap_or(0)))
     }
 
-    fn register_streams(&mut self, op: &RecordedRequest, command: &AnyCommand) {
-        let AnyCommand::EWrite(write) = command else { return };
+    fn register_streams(&mut self, op: &RecordedRequest, command: &Command) {
+        let Command::EWrite(write) = command else { return };
         for event in write.events.iter().map(|it| &it.event) {
             let (key, _) = self.indexes_of(key_of(write), &event.stream_id);
             self.of_partition.extend(op.partition.map(|partition| (partition, key)));
@@ -232,7 +232,7 @@ fn group_into_steps(asked: Vec<RequestPair<'_>>, pace: &TimeScale) -> Vec<Step> 
 
 fn plan_request(
     op: &RecordedRequest,
-    command: &AnyCommand,
+    command: &Command,
     places: &mut StreamTable,
 ) -> Option<Request> {
     let mut scan = |it: &EScan| {
@@ -241,25 +241,22 @@ fn plan_request(
         Request::ScanStream { key, stream, back: count, count }
     };
     Some(match command {
-        AnyCommand::EWrite(write) => {
+        Command::EWrite(write) => {
             let (key, events) = places.plan_events(op, write);
             Request::Append { key, events, is_queued: op.ends_transaction(), more: 0 }
         }
-        AnyCommand::EScanFields(it) => scan(&it.scan),
-        AnyCommand::Base(Command::EScan(it)) => scan(it),
-        AnyCommand::Base(Command::EGet(_)) => Request::Get { back: 0 },
-        AnyCommand::Base(Command::EPScan(it)) => {
+        Command::EScan(it) => scan(it),
+        Command::EGet(_) => Request::Get { back: 0 },
+        Command::EPScan(it) => {
             let count = it.count().min(MAX_SCANNED);
             Request::ScanPartition { key: places.key_of(op.partition), back: count, count }
         }
-        AnyCommand::Base(Command::ESVer(it)) => {
+        Command::ESVer(it) => {
             let (key, stream) = places.indexes_of(it.partition_key.map(Key::Uuid), &it.stream_id);
             Request::StreamVersion { key, stream }
         }
-        AnyCommand::Base(Command::EPSeq(_)) => {
-            Request::PartitionSequence { key: places.key_of(op.partition) }
-        }
-        AnyCommand::Base(Command::Ping(_)) => Request::Ping,
+        Command::EPSeq(_) => Request::PartitionSequence { key: places.key_of(op.partition) },
+        Command::Ping(_) => Request::Ping,
         _ => return None,
     })
 }

@@ -6,7 +6,7 @@ use crate::roles::to_usize;
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::table::{COMMANDS, find};
-use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
+use sierradb_protocol::command::{Argument, ArgumentKind, Command, Spec};
 
 /// The maximum number of times that a repeatable argument is generated.
 const MAX_REPETITIONS: u64 = 3;
@@ -183,7 +183,7 @@ pub fn record_coverage(sent: &mut BTreeSet<CommandForm>, request: &[Bytes]) {
     let has = |keyword: &str| request.iter().any(|it| it.eq_ignore_ascii_case(keyword.as_bytes()));
     let is_new = |form: &CommandForm| !sent.contains(form) && (form.2.is_empty() || has(form.2));
     let new: Vec<CommandForm> = entry.forms().filter(is_new).collect();
-    if !new.is_empty() && AnyCommand::from_args(request).is_ok() {
+    if !new.is_empty() && Command::from_args(request).is_ok() {
         sent.extend(new);
     }
 }

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AppendEvent, Command, EAll, EAppend, EGet, EMAppend, EPScan, EPSeek, EPSeq, EPSub, ERead,
-    ESInfo, ESVer, EScan, ESeek, EStreams, FollowFrom, PushKind, ReadSources,
+    AppendEvent, Command, EAll, EAppend, EGet, EMAppend, EPScan, EPSeek, EPSeq, ERead, ESInfo,
+    ESVer, EScan, ESeek, EStreams, FollowFrom, ReadSources,
 };
 use sierradb_protocol::id::{uuid_to_partition_hash, uuid_v7_with_partition_hash_from};
 use sierradb_protocol::{
@@ -78,7 +78,7 @@ pub(super) fn prepare(
         }
         Request::EventPage { count } if world.trouble != FaultClass::Lying => {
             let cursor = session.event_pager.next_cursor(world);
-            let command = EAll { cursor: cursor.clone(), count: Some(*count) };
+            let command = EAll { cursor: cursor.clone(), count: Some(*count), ..EAll::default() };
             Ok(vec![(Command::EAll(command), PendingReply::EventPage(cursor))])
         }
         Request::StreamPage { count } if world.trouble != FaultClass::Lying => {
@@ -351,7 +351,7 @@ fn prepare_read(world: &Oracle, request: &Request) -> CheckResult<Option<(Comman
             let id = ids.len().checked_sub(back + 1).and_then(|at| ids.get(at)).copied();
             let id = id.unwrap_or(5);
             let pinned = ledger.position(id).map(|place| place.partition);
-            let command = Command::EGet(EGet { event_id: Uuid::from_u128(id) });
+            let command = Command::EGet(EGet::new(Uuid::from_u128(id)));
             Some((command, PendingReply::Event { id, pinned }))
         }
         Request::ScanStream { key, stream: at, back, count } => {
@@ -360,7 +360,8 @@ fn prepare_read(world: &Oracle, request: &Request) -> CheckResult<Option<(Comman
             let scan = scan(format!("stream {place:?}"), place.0, floor, *back);
             let (range, count) = (range(&scan), Some(*count));
             let is_reversed = scan.is_backward;
-            let command = EScan { stream_id, range, is_reversed, partition_key, count };
+            let command =
+                EScan { range, is_reversed, partition_key, count, ..EScan::new(stream_id) };
             let command = Command::EScan(command);
             Some((command, PendingReply::Stream(scan)))
         }
@@ -372,17 +373,17 @@ fn prepare_read(world: &Oracle, request: &Request) -> CheckResult<Option<(Comman
             let partition = selector(partition);
             if back % 5 == 3 {
                 // Use `EREAD` instead, like a consumer that tracks its own position. Sometimes block for new events.
-                let (from, window) = (FollowFrom::At(scan.start), None);
                 let partitions = PartitionSet::Some(vec![PartitionItem::One(partition)]);
-                let sources = EPSub { partitions, from, window, push: PushKind::default() };
+                let sources =
+                    ReadSources::Partitions { partitions, from: FollowFrom::At(scan.start) };
                 let block_ms = (back % 2 == 0).then_some(50);
-                let sources = ReadSources::Partitions(sources);
-                let command = Command::ERead(ERead { sources, count, bytes: None, block_ms });
+                let command = Command::ERead(ERead { count, block_ms, ..ERead::new(sources) });
                 let scan = Scan { is_backward: false, last: None, ..scan };
                 return Ok(Some((command, PendingReply::Pull(scan))));
             }
             let is_reversed = scan.is_backward;
-            let command = Command::EPScan(EPScan { partition, range, is_reversed, count });
+            let command =
+                Command::EPScan(EPScan { range, is_reversed, count, ..EPScan::new(partition) });
             Some((command, PendingReply::Partition(scan)))
         }
         Request::StreamVersion { key, stream: at } => {

@@ -325,7 +325,7 @@ impl Session {
             }
             return self.receive(0).await;
         }
-        let hello = Hello { version: Some(RespVersion::V3), auth, name: None };
+        let hello = Hello { version: Some(RespVersion::V3), auth, ..Hello::default() };
         self.send(Command::Hello(hello), PendingReply::Hello).await?;
         self.receive(0).await?;
         for at in 0..self.followers.len() {

@@ -116,7 +116,7 @@ impl Subscriber {
             _ => FollowFrom::Map { entries, default: None },
         };
         let (window, push) = (self.plan.window.and_then(NonZeroU32::new), PushKind::default());
-        Ok(Command::ESub(ESub { sources, from, window, push }))
+        Ok(Command::ESub(ESub { window, push, ..ESub::new(sources, from) }))
     }
 
     /// Subscribes as a plain Redis client would, with the resume position in the channel name.
@@ -154,7 +154,7 @@ impl Subscriber {
             true => FollowFrom::Latest,
             false => FollowFrom::Map { entries, default: None },
         };
-        Command::EPSub(EPSub { partitions, from, window, push })
+        Command::EPSub(EPSub { window, push, ..EPSub::new(partitions, from) })
     }
 
     /// Checks and records a pub/sub event. The message carries no cursor, so it is given the next cursor in sequence.

@@ -7,7 +7,7 @@ use sierradb_io::sim::{SimHost, run};
 use sierradb_io::{Io, Prng, Stream};
 use sierradb_protocol::command::{Argument, ArgumentKind};
 use sierradb_protocol::reply::{Fields, GroupBatch};
-use sierradb_protocol::{AnyCommand, KeyRule, Value};
+use sierradb_protocol::{Command, KeyRule, Value};
 use sierradb_server::Server;
 use sierradb_server::bundle::Redaction;
 use sierradb_server::config::{self, ConfigFile, MachineInfo, Sources};
@@ -187,7 +187,7 @@ fn every_entry_of_the_command_table_is_recorded_without_private_values_and_repla
         if NOT_REPLAYED.contains(&op.name().as_str()) || request.contains(&SECRET.into()) {
             continue;
         }
-        let mut sent = AnyCommand::from_args(request).unwrap().to_args();
+        let mut sent = Command::from_args(request).unwrap().to_args();
         if let Some(at) = sent.iter().position(|it| it == "KEY") {
             let key = KeyRule::Braces.key_of(&sent[at + 1]);
             sent.splice(at..at + 2, split_args(&format!("PARTITION_KEY {key}")));

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use crate::args::{Args, Upper, parse_number};
-use crate::command::acl_tools::{DRYRUN, GENPASS, SHARE};
 use crate::command::arguments::{parse_integer, take_remaining};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::table::Command;
 use crate::command::words::Words;
+use crate::limits::{PASSWORD_DEFAULT_BITS, PASSWORD_MAX_BITS};
 use crate::parse_error::ParseError;
 
 const COMMON: Spec = Spec { since: "0.5.0", ..BASE };
@@ -39,8 +39,32 @@ pub(super) const SPEC: Spec = Spec {
             parse: |args| Ok(Command::Acl(Acl::DelUser(take_remaining(args)))),
             ..ADMIN
         },
-        DRYRUN,
-        GENPASS,
+        Spec {
+            name: "DRYRUN",
+            arity: -4,
+            since: "0.6.0",
+            summary: "Checks whether a user may send a request, without running it.",
+            arguments: &[
+                USER,
+                Argument::new("command", Kind::String),
+                Argument::new("arg", Kind::String).optional().multiple(),
+            ],
+            parse: |args| {
+                let user = args.word()?.to_bytes();
+                Ok(Command::Acl(Acl::DryRun { user, request: SecretArgs(take_remaining(args)) }))
+            },
+            ..ADMIN
+        },
+        Spec {
+            name: "GENPASS",
+            arity: -2,
+            flags: &[],
+            since: "0.6.0",
+            summary: "Generates a random hexadecimal password, of 256 bits by default.",
+            arguments: &[Argument::new("bits", Kind::Integer).optional()],
+            parse: Acl::parse_genpass,
+            ..COMMON
+        },
         Spec {
             name: "GETUSER",
             arity: 3,
@@ -90,11 +114,17 @@ pub(super) const SPEC: Spec = Spec {
             arguments: &[USER, Argument::new("rule", Kind::String).optional().multiple()],
             parse: |args| {
                 let name = args.word()?.to_bytes();
-                Ok(Command::Acl(Acl::SetUser { name, rules: Rules(take_remaining(args)) }))
+                Ok(Command::Acl(Acl::SetUser { name, rules: SecretArgs(take_remaining(args)) }))
             },
             ..ADMIN
         },
-        SHARE,
+        Spec {
+            name: "SHARE",
+            since: "0.6.0",
+            summary: "Makes the stored users of this node the users of all nodes, and includes them in backups.",
+            parse: |_| Ok(Command::Acl(Acl::Share)),
+            ..ADMIN
+        },
         Spec {
             name: "USERS",
             summary: "Lists the names of all users.",
@@ -122,6 +152,18 @@ pub enum Acl {
     Cat(Option<Bytes>),
     /// Deletes the given users.
     DelUser(Vec<Bytes>),
+    /// Checks whether a user may send a request, without running it.
+    DryRun {
+        /// The user whose permissions are checked.
+        user: Bytes,
+        /// The request to check, command name first.
+        request: SecretArgs,
+    },
+    /// Generates a random password.
+    GenPass {
+        /// The number of random bits, from 1 to [`PASSWORD_MAX_BITS`]. The server rounds it up to whole hex digits.
+        bits: u16,
+    },
     /// Returns the rules of the given user.
     GetUser(Bytes),
     /// Lists the subcommands.
@@ -141,21 +183,23 @@ pub enum Acl {
         /// The user name.
         name: Bytes,
         /// The rules to apply, in order.
-        rules: Rules,
+        rules: SecretArgs,
     },
+    /// Replicates this node's stored users to all nodes, and includes them in backups.
+    Share,
     /// Lists all user names.
     Users,
     /// Returns the user name of this connection.
     WhoAmI,
 }
 
-/// Unparsed ACL rules. They may contain passwords, so `Debug` prints only their count.
+/// Unparsed arguments that may contain passwords, so `Debug` prints only their count.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Rules(pub Vec<Bytes>);
+pub struct SecretArgs(pub Vec<Bytes>);
 
-impl std::fmt::Debug for Rules {
+impl std::fmt::Debug for SecretArgs {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{} rules", self.0.len())
+        write!(formatter, "{} arguments", self.0.len())
     }
 }
 
@@ -164,6 +208,16 @@ impl Acl {
         let category = args.next_word().map(|word| word.to_bytes());
         args.finish()?;
         Ok(Command::Acl(Self::Cat(category)))
+    }
+
+    fn parse_genpass(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let Some(word) = args.next_word() else {
+            return Ok(Command::Acl(Self::GenPass { bits: PASSWORD_DEFAULT_BITS }));
+        };
+        args.finish()?;
+        let bits = u16::try_from(parse_integer(&word).ok_or(ParseError::NotInteger)?).ok();
+        let bits = bits.filter(|bits| (1..=PASSWORD_MAX_BITS).contains(bits));
+        Ok(Command::Acl(Self::GenPass { bits: bits.ok_or(ParseError::PasswordBits)? }))
     }
 
     fn parse_log(args: &mut Args<'_>) -> Result<Command, ParseError> {
@@ -183,6 +237,8 @@ impl Acl {
         words.keyword(match self {
             Self::Cat(_) => "CAT",
             Self::DelUser(_) => "DELUSER",
+            Self::DryRun { .. } => "DRYRUN",
+            Self::GenPass { .. } => "GENPASS",
             Self::GetUser(_) => "GETUSER",
             Self::Help => "HELP",
             Self::List => "LIST",
@@ -190,17 +246,19 @@ impl Acl {
             Self::Log(_) | Self::LogReset => "LOG",
             Self::Save => "SAVE",
             Self::SetUser { .. } => "SETUSER",
+            Self::Share => "SHARE",
             Self::Users => "USERS",
             Self::WhoAmI => "WHOAMI",
         });
         match self {
             Self::Cat(Some(word)) | Self::GetUser(word) => words.bytes(word.clone()),
             Self::DelUser(names) => words.extend(names),
+            Self::GenPass { bits } => words.text(bits),
             Self::Log(count) => words.text(count),
             Self::LogReset => words.keyword("RESET"),
-            Self::SetUser { name, rules } => {
-                words.bytes(name.clone());
-                words.extend(&rules.0);
+            Self::SetUser { name: user, rules: rest } | Self::DryRun { user, request: rest } => {
+                words.bytes(user.clone());
+                words.extend(&rest.0);
             }
             _ => {}
         }

@@ -2,6 +2,7 @@
 
 use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{STREAM_ID, parse_option_number};
+use crate::command::ewrite::CLAUSES;
 use crate::command::filter_options::{NAME, PREFIX, TAG, encode_selector, take_selector_option};
 use crate::command::spec::{Argument, ArgumentKind as Kind};
 use crate::command::suggest::unknown_option;
@@ -35,16 +36,7 @@ pub(super) fn parse_condition(args: &mut Args<'_>) -> Result<Condition, ParseErr
     let (mut selector, mut from, mut stream) = (Selector::new(), None, None);
     while let Some(word) = args.peek() {
         let upper = Upper::of(&word);
-        if matches!(
-            upper.as_bytes(),
-            b"CHECK"
-                | b"EVENT"
-                | b"KEY"
-                | b"PARTITION_KEY"
-                | b"STRICT"
-                | b"WITHPOSITION"
-                | b"AFTER"
-        ) {
+        if CLAUSES.iter().any(|it| it.as_bytes() == upper.as_bytes()) {
             break;
         }
         args.word()?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::args::{Args, Upper, parse_number};
 use crate::command::arguments::take_remaining;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
-use crate::command::table::{AnyCommand, Command};
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::limits::CLIENT_NAME_MAX_BYTES;
 use crate::parse_error::ParseError;
@@ -126,7 +126,7 @@ const ORDERED: Spec = Spec {
     since: "0.8.0",
     summary: "Gives the pipelined appends of this connection rising positions, and refuses those after an error.",
     arguments: &[SWITCH],
-    parse_any: Some(|args| Ok(AnyCommand::ClientOrdered(ClientOrdered::new(Switch::parse(args)?)))),
+    parse: |args| Ok(Command::Client(ClientCommand::Ordered(Switch::parse(args)?))),
     ..COMMON
 };
 
@@ -198,29 +198,12 @@ pub enum ClientCommand {
     NoEvict(Switch),
     /// Has no effect, because the server does not track access times.
     NoTouch(Switch),
+    /// Switches whether the appends of this connection get positions in the order of their requests.
+    Ordered(Switch),
     /// Turns replies on or off, or skips the next one.
     Reply(ReplyMode),
     /// Lists the subcommands.
     Help,
-}
-
-/// `CLIENT ORDERED`: switches whether the appends of this connection get positions in the order of their requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ClientOrdered {
-    /// Whether the mode is turned on or off.
-    pub switch: Switch,
-}
-
-impl ClientOrdered {
-    /// Creates the request.
-    pub fn new(switch: Switch) -> Self {
-        Self { switch }
-    }
-
-    pub(crate) fn encode(self, words: &mut Words) {
-        words.option("ORDERED", Some(self.switch.as_str()));
-    }
 }
 
 /// The attribute that `CLIENT SETINFO` sets.
@@ -394,6 +377,7 @@ impl ClientCommand {
             Self::Kill(filter) => filter.encode(words),
             Self::NoEvict(switch) => words.option("NO-EVICT", Some(switch.as_str())),
             Self::NoTouch(switch) => words.option("NO-TOUCH", Some(switch.as_str())),
+            Self::Ordered(switch) => words.option("ORDERED", Some(switch.as_str())),
             Self::Reply(mode) => words.option("REPLY", Some(mode.as_str())),
             Self::Help => words.keyword("HELP"),
         }

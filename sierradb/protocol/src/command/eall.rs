@@ -8,7 +8,7 @@ use crate::command::arguments::{
 use crate::command::filter_options::{FILTER, FilterOptions, encode_filter};
 use crate::command::spec::{Argument, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::{AnyCommand, Command};
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::cursor::Cursor;
 use crate::filter::Filter;
@@ -39,7 +39,7 @@ pub(super) const SPEC: Spec = Spec {
         BYTES,
         BLOCK,
     ],
-    parse_any: Some(EAll::parse),
+    parse: EAll::parse,
     ..BASE
 };
 
@@ -59,38 +59,22 @@ const OPTIONS: &[&str] = &[
     "BLOCK",
 ];
 
-/// `EALL`: reads the events of all partitions, one page at a time.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// `EALL`: reads the events of all partitions, one page at a time. The default is the first page, without options.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EAll {
     /// The position to continue from.
     pub cursor: Cursor,
     /// The maximum number of events to return.
     pub count: Option<u64>,
-}
-
-/// `EALL … ORDERED`: reads the events of all partitions in a global order, which is the same in every replay.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EAllOrdered {
-    /// The underlying `EALL` request, with its cursor and page size.
-    pub all: EAll,
-}
-
-/// `EALL` with any argument besides a cursor, `ORDERED` and `COUNT`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EAllFiltered {
-    /// The underlying `EALL` request, with its cursor and page size.
-    pub all: EAll,
     /// Selects the events to return.
     pub filter: Filter,
-    /// Whether events are returned in global order, as with [`EAllOrdered`].
+    /// Whether events are returned in a global order, which is the same in every replay.
     pub is_ordered: bool,
     /// The maximum bytes of event data. The first event is returned even if it is larger.
     pub bytes: Option<u64>,
     /// How long to wait for the first event, in milliseconds. With 0 the wait has no limit, and with `None` there is no wait.
     pub block_ms: Option<u64>,
-    /// The start of the read, which replaces the cursor of `all`.
+    /// The start of the read, which replaces `cursor`.
     pub start: Option<AllStart>,
     /// Whether each event ends with its position. It needs `is_ordered`.
     pub with_position: bool,
@@ -109,58 +93,22 @@ pub enum AllStart {
     Position(Position),
 }
 
-impl EAllFiltered {
-    /// Creates an unordered read that does not block.
-    pub fn new(all: EAll, filter: Filter) -> Self {
-        Self {
-            all,
-            filter,
-            is_ordered: false,
-            bytes: None,
-            block_ms: None,
-            start: None,
-            with_position: false,
-            is_whole: false,
-            is_reversed: false,
-        }
-    }
-
-    pub(crate) fn encode(&self, words: &mut Words) {
-        match self.start {
-            Some(AllStart::Latest) => words.keyword("LATEST"),
-            Some(AllStart::Position(position)) => words.text(position),
-            None => words.text(&self.all.cursor),
-        }
-        words.option("COUNT", self.all.count);
-        words.flag("ORDERED", self.is_ordered);
-        words.flag("WITHPOSITION", self.with_position);
-        words.flag("WHOLE", self.is_whole);
-        words.flag("REV", self.is_reversed);
-        encode_filter(&self.filter, words);
-        words.option("BYTES", self.bytes);
-        words.option("BLOCK", self.block_ms);
-    }
-}
-
-impl EAllOrdered {
-    /// Creates the `EALL … ORDERED` request with the same cursor and count as `all`.
-    pub fn new(all: EAll) -> Self {
-        Self { all }
-    }
-
-    pub(crate) fn encode(&self, words: &mut Words) {
-        self.all.encode(words);
-        words.keyword("ORDERED");
-    }
-}
-
 impl EAll {
     /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(u64::MAX)
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    /// Returns whether the server runs the read as a search, which has a time limit and can so end a page early.
+    pub fn is_search(&self) -> bool {
+        let is_plain = self.bytes.is_none() && self.block_ms.is_none() && self.start.is_none();
+        !self.filter.is_empty()
+            || self.is_whole
+            || self.is_reversed
+            || !(self.is_ordered || is_plain)
+    }
+
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let start = args.peek().and_then(|word| match word.eq_ignore_ascii_case(b"LATEST") {
             true => Some(AllStart::Latest),
             false => Position::from_word(&word).map(AllStart::Position),
@@ -170,7 +118,7 @@ impl EAll {
         } else {
             parse_cursor(args)
         }?;
-        let mut read = EAllFiltered::new(Self { cursor, count: None }, Filter::default());
+        let mut read = Self { cursor, start, ..Self::default() };
         let (mut limits, mut filter) = (ReadLimits::default(), FilterOptions::default());
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
@@ -185,7 +133,6 @@ impl EAll {
             }
         }
         let (ReadLimits { count, bytes, block_ms }, filter) = (limits, filter.finish()?);
-        read.all.count = count;
         if read.is_reversed {
             check_reversed(read.is_whole, block_ms)?;
         }
@@ -195,27 +142,27 @@ impl EAll {
             (read.is_whole, "WHOLE"),
             (read.is_reversed, "REV"),
         ];
-        let of_order =
-            of_order.into_iter().find_map(|(is_given, option)| is_given.then_some(option));
-        if let Some(option) = of_order.filter(|_| !read.is_ordered) {
+        if let Some((_, option)) = of_order.into_iter().find(|(is_given, _)| *is_given)
+            && !read.is_ordered
+        {
             return Err(ParseError::OptionNeeds { option, needed: "ORDERED" });
         }
-        if !filter.is_empty()
-            || bytes.or(block_ms).is_some()
-            || start.is_some()
-            || of_order.is_some()
-        {
-            let read = EAllFiltered { filter, bytes, block_ms, start, ..read };
-            return Ok(AnyCommand::EAllFiltered(read));
-        }
-        Ok(match read.is_ordered {
-            true => AnyCommand::EAllOrdered(EAllOrdered { all: read.all }),
-            false => Command::EAll(read.all).into(),
-        })
+        Ok(Command::EAll(Self { filter, count, bytes, block_ms, ..read }))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
-        words.text(&self.cursor);
+        match self.start {
+            Some(AllStart::Latest) => words.keyword("LATEST"),
+            Some(AllStart::Position(position)) => words.text(position),
+            None => words.text(&self.cursor),
+        }
         words.option("COUNT", self.count);
+        words.flag("ORDERED", self.is_ordered);
+        words.flag("WITHPOSITION", self.with_position);
+        words.flag("WHOLE", self.is_whole);
+        words.flag("REV", self.is_reversed);
+        encode_filter(&self.filter, words);
+        words.option("BYTES", self.bytes);
+        words.option("BLOCK", self.block_ms);
     }
 }

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::args::{Args, parse_number};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
-use crate::command::table::{AnyCommand, Command};
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
@@ -26,7 +26,7 @@ pub(super) const SPEC: Spec = Spec {
                 Argument::new("time_ms", Kind::UnixTime),
                 Argument::token("FOLLOW", "follow").optional(),
             ],
-            parse_any: Some(EBackupDone::parse),
+            parse: EBackup::parse_done,
             ..ADMIN
         },
         Spec {
@@ -34,7 +34,7 @@ pub(super) const SPEC: Spec = Spec {
             arity: 2,
             since: "0.8.0",
             summary: "Clears the times of the last backups, so that no further backup is expected.",
-            parse_any: Some(|_| Ok(AnyCommand::EBackupForget(EBackupForget::default()))),
+            parse: |_| Ok(Command::EBackup(EBackup::Forget)),
             ..ADMIN
         },
         Spec { since: ADMIN.since, parse: |_| Ok(Command::EBackup(EBackup::Help)), ..HELP },
@@ -43,7 +43,7 @@ pub(super) const SPEC: Spec = Spec {
             arity: -2,
             summary: "Takes a consistent snapshot of the number of events in each bucket.",
             arguments: &[Argument::token("NOPAUSE", "nopause").optional()],
-            parse_any: Some(EBackup::parse_moment),
+            parse: EBackup::parse_moment,
             ..ADMIN
         },
         Spec {
@@ -64,13 +64,28 @@ pub(super) const SPEC: Spec = Spec {
     ..ADMIN
 };
 
-/// The subcommands of `EBACKUP` that [`Command`] can express.
+/// The subcommands of `EBACKUP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EBackup {
+    /// Reports that a backup durably holds all events up to a time.
+    Done {
+        /// The id of the database that was backed up. The server refuses any id but its own.
+        database: Uuid,
+        /// The `time` of a reply to `EBACKUP MOMENT`, in milliseconds since the Unix epoch.
+        time_ms: u64,
+        /// Whether the backup is continuous, so that its next report is due within a minute.
+        is_following: bool,
+    },
+    /// Clears the times of the last backups until the next `DONE`.
+    Forget,
     /// Lists the subcommands.
     Help,
     /// Takes a consistent snapshot of the number of events in each bucket.
-    Moment,
+    Moment {
+        /// Whether the server closes an append time instead of pausing appends. Only the events up to the closed time are
+        /// then a consistent snapshot.
+        no_pause: bool,
+    },
     /// Reads committed log entries, starting at a given position.
     Read {
         /// The bucket whose log is read.
@@ -84,35 +99,16 @@ pub enum EBackup {
     },
 }
 
-/// `EBACKUP MOMENT NOPAUSE`: closes an append time and then counts the events of each bucket, without pausing appends.
-/// Only the events up to the closed time are a consistent snapshot.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EBackupCut {}
-
-/// `EBACKUP DONE <database_id> <time_ms> [FOLLOW]`: reports that a backup durably holds all events up to a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EBackupDone {
-    /// The id of the database that was backed up. The server refuses any id but its own.
-    pub database: Uuid,
-    /// The `time` of a reply to `EBACKUP MOMENT`, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// Whether the backup is continuous, so that its next report is due within a minute.
-    pub is_following: bool,
-}
-
-/// `EBACKUP FORGET`: clears the times of the last backups until the next [`EBackupDone`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EBackupForget {}
-
 impl EBackup {
-    fn parse_moment(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        Ok(match parse_last_keyword(args, "NOPAUSE")? {
-            true => AnyCommand::EBackupCut(EBackupCut::default()),
-            false => AnyCommand::Base(Command::EBackup(Self::Moment)),
-        })
+    fn parse_done(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let database = args.uuid("DONE", "database id")?;
+        let time_ms = parse_number(&args.word()?).ok_or(ParseError::NotInteger)?;
+        let is_following = parse_last_keyword(args, "FOLLOW")?;
+        Ok(Command::EBackup(Self::Done { database, time_ms, is_following }))
+    }
+
+    fn parse_moment(args: &mut Args<'_>) -> Result<Command, ParseError> {
+        Ok(Command::EBackup(Self::Moment { no_pause: parse_last_keyword(args, "NOPAUSE")? }))
     }
 
     fn parse_read(args: &mut Args<'_>) -> Result<Command, ParseError> {
@@ -124,48 +120,22 @@ impl EBackup {
 
     pub(crate) fn encode(self, words: &mut Words) {
         match self {
+            Self::Done { database, time_ms, is_following } => {
+                words.option("DONE", Some(database));
+                words.text(time_ms);
+                words.flag("FOLLOW", is_following);
+            }
+            Self::Forget => words.keyword("FORGET"),
             Self::Help => words.keyword("HELP"),
-            Self::Moment => words.keyword("MOMENT"),
+            Self::Moment { no_pause } => {
+                words.keyword("MOMENT");
+                words.flag("NOPAUSE", no_pause);
+            }
             Self::Read { bucket, segment, offset, index } => {
                 words.keyword("READ");
                 [bucket.into(), segment, offset, index].into_iter().for_each(|it| words.text(it));
             }
         }
-    }
-}
-
-impl EBackupCut {
-    #[expect(clippy::unused_self, reason = "the command table calls this method on every request")]
-    pub(crate) fn encode(self, words: &mut Words) {
-        words.keyword("MOMENT");
-        words.keyword("NOPAUSE");
-    }
-}
-
-impl EBackupDone {
-    /// Creates the report of a backup that is not continuous.
-    pub fn new(database: Uuid, time_ms: u64) -> Self {
-        Self { database, time_ms, is_following: false }
-    }
-
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let database = args.uuid("DONE", "database id")?;
-        let time_ms = parse_number(&args.word()?).ok_or(ParseError::NotInteger)?;
-        let is_following = parse_last_keyword(args, "FOLLOW")?;
-        Ok(AnyCommand::EBackupDone(Self { database, time_ms, is_following }))
-    }
-
-    pub(crate) fn encode(self, words: &mut Words) {
-        words.option("DONE", Some(self.database));
-        words.text(self.time_ms);
-        words.flag("FOLLOW", self.is_following);
-    }
-}
-
-impl EBackupForget {
-    #[expect(clippy::unused_self, reason = "the command table calls this method on every request")]
-    pub(crate) fn encode(self, words: &mut Words) {
-        words.keyword("FORGET");
     }
 }
 

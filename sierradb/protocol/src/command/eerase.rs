@@ -6,7 +6,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{STREAM_ID, STREAM_KEY, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::id::parse_uuid;
 use crate::limits::{ERASE_IDS_MAX, ERASE_REASON_MAX_BYTES};
@@ -33,7 +33,7 @@ pub(super) const SPEC: Spec = Spec {
         STREAM_KEY,
         Argument::option("REASON", "reason", Kind::String),
     ],
-    parse_any: Some(EErase::parse),
+    parse: EErase::parse,
     ..BASE
 };
 
@@ -41,7 +41,6 @@ const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY", "REASON"];
 
 /// `EERASE`: overwrites the content of events. It cannot be undone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EErase {
     /// The events to erase.
     pub target: EraseTarget,
@@ -73,19 +72,7 @@ impl EErase {
         Self { target: EraseTarget::Stream(stream_id), partition_key: None, reason: None }
     }
 
-    /// Sets the partition key.
-    #[must_use]
-    pub fn partition_key(self, key: Uuid) -> Self {
-        Self { partition_key: Some(key), ..self }
-    }
-
-    /// Sets the reason that is stored with the erasure.
-    #[must_use]
-    pub fn reason(self, reason: impl Into<String>) -> Self {
-        Self { reason: Some(reason.into()), ..self }
-    }
-
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let mut erase = if args.peek().is_some_and(|word| word.eq_ignore_ascii_case(b"STREAM")) {
             args.word()?;
             Self::stream(args.stream_id()?)
@@ -99,7 +86,7 @@ impl EErase {
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
-        Ok(AnyCommand::EErase(erase))
+        Ok(Command::EErase(erase))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -138,7 +125,7 @@ fn parse_reason(args: &mut Args<'_>) -> Result<String, ParseError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::test_support::{KEY, parsed_any, refused, words};
+    use crate::command::test_support::{KEY, parsed, refused, words};
 
     #[test]
     fn erasures_by_id_and_by_stream_round_trip() {
@@ -147,7 +134,7 @@ mod tests {
             format!("EERASE{}", format!(" {KEY}").repeat(ERASE_IDS_MAX)),
             "EERASE STREAM REASON REASON STREAM".to_owned(),
         ] {
-            assert_eq!(parsed_any(&line).to_args(), words(&line));
+            assert_eq!(parsed(&line).to_args(), words(&line));
         }
     }
 

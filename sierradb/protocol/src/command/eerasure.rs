@@ -6,7 +6,7 @@ use crate::args::{Args, Upper, parse_number, set_once};
 use crate::command::filter_options::TAG;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::filter::check_value;
 use crate::parse_error::ParseError;
@@ -27,16 +27,16 @@ pub(super) const SPEC: Spec = Spec {
             arity: -4,
             summary: "Lists the events that have a tag, including trimmed ones, without their content.",
             arguments: &[TAG, CURSOR],
-            parse_any: Some(EErasure::parse_find),
+            parse: EErasure::parse_find,
             ..ADMIN
         },
-        Spec { since: ADMIN.since, parse_any: Some(|_| Ok(EErasure::Help.into())), ..HELP },
+        Spec { since: ADMIN.since, parse: |_| Ok(EErasure::Help.into()), ..HELP },
         Spec {
             name: "LIST",
             arity: -2,
             summary: "Lists the erased events, each with the time, the user and the reason of its erasure.",
             arguments: &[CURSOR],
-            parse_any: Some(EErasure::parse_list),
+            parse: EErasure::parse_list,
             ..ADMIN
         },
     ],
@@ -45,7 +45,6 @@ pub(super) const SPEC: Spec = Spec {
 
 /// A subcommand of `EERASURE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EErasure {
     /// Lists the subcommands.
     Help,
@@ -91,14 +90,14 @@ impl fmt::Display for ErasureCursor {
     }
 }
 
-impl From<EErasure> for AnyCommand {
+impl From<EErasure> for Command {
     fn from(command: EErasure) -> Self {
         Self::EErasure(command)
     }
 }
 
 impl EErasure {
-    fn parse_find(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_find(args: &mut Args<'_>) -> Result<Command, ParseError> {
         const NAME: &str = "EERASURE FIND";
         let word = args.word()?;
         if !word.eq_ignore_ascii_case(b"TAG") {
@@ -110,7 +109,7 @@ impl EErasure {
         Ok(Self::Find { tag, cursor: parse_cursor(NAME, args)? }.into())
     }
 
-    fn parse_list(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_list(args: &mut Args<'_>) -> Result<Command, ParseError> {
         Ok(Self::List(parse_cursor("EERASURE LIST", args)?).into())
     }
 
@@ -145,7 +144,7 @@ fn parse_cursor(command: &'static str, args: &mut Args<'_>) -> Result<ErasureCur
 
 #[cfg(test)]
 mod tests {
-    use crate::command::test_support::{parsed_any, refused, words};
+    use crate::command::test_support::{parsed, refused, words};
 
     #[test]
     fn every_eerasure_subcommand_round_trips() {
@@ -156,7 +155,7 @@ mod tests {
             "EERASURE FIND TAG CURSOR",
             "EERASURE FIND TAG customer:7 CURSOR 0-17",
         ] {
-            assert_eq!(parsed_any(line).to_args(), words(line));
+            assert_eq!(parsed(line).to_args(), words(line));
         }
     }
 

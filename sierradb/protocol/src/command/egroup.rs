@@ -21,7 +21,7 @@ use crate::command::escan::{encode_fields, parse_field_list};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::field::FieldList;
 use crate::filter::Filter;
@@ -33,7 +33,6 @@ use crate::stream_id::StreamId;
 
 /// A subcommand of `EGROUP`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EGroup {
     /// Lists the subcommands.
     Help,
@@ -130,7 +129,6 @@ pub enum EGroup {
 
 /// `EGROUP CREATE`: creates a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupCreate {
     /// The name of the group.
     pub group: GroupName,
@@ -155,7 +153,6 @@ pub struct GroupCreate {
 
 /// `EGROUP READ`: leases a group's next batch of events to a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupRead {
     /// The name of the consumer group.
     pub group: GroupName,
@@ -184,7 +181,7 @@ pub struct RetryStream {
     pub from_version: Option<u64>,
 }
 
-impl From<EGroup> for AnyCommand {
+impl From<EGroup> for Command {
     fn from(command: EGroup) -> Self {
         Self::EGroup(command)
     }
@@ -277,23 +274,23 @@ impl EGroup {
         }
     }
 
-    fn parse_ack(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_ack(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (group, delivery) = (parse_group(args)?, parse_delivery(args)?);
         Ok(Self::Ack { group, delivery, next: parse_position(args, "next")? }.into())
     }
 
-    fn parse_release(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_release(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (group, delivery) = (parse_group(args)?, parse_delivery(args)?);
         Ok(Self::Release { group, delivery, next: parse_position(args, "next")? }.into())
     }
 
-    fn parse_park(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_park(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (group, delivery, sequence) =
             (parse_group(args)?, parse_delivery(args)?, parse_position(args, "sequence")?);
         Ok(Self::Park { group, delivery, sequence, reason: args.word()?.to_bytes() }.into())
     }
 
-    fn parse_fail(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_fail(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (group, delivery) = (parse_group(args)?, parse_delivery(args)?);
         let sequence =
             if take_word(args, b"*") { None } else { Some(parse_position(args, "sequence")?) };
@@ -303,19 +300,19 @@ impl EGroup {
         Ok(Self::Fail { group, delivery, sequence, delay_ms, reason }.into())
     }
 
-    fn parse_wait(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_wait(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (group, partition, sequence) =
             (parse_group(args)?, parse_partition(args)?, parse_position(args, "sequence")?);
         Ok(Self::Wait { group, partition, sequence, timeout_ms: parse_position(args, "timeout")? }
             .into())
     }
 
-    fn parse_skip(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_skip(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (group, partition) = (parse_group(args)?, parse_partition(args)?);
         Ok(Self::Skip { group, partition, sequence: parse_position(args, "sequence")? }.into())
     }
 
-    fn parse_retry(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_retry(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let group = parse_group(args)?;
         if args.is_empty() {
             return Ok(Self::Retry { group, stream: None }.into());
@@ -356,7 +353,7 @@ impl GroupCreate {
         words.finish().split_off(1)
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         const OPTIONS: &[&str] = &[
             "FROM",
             "LEASE",
@@ -425,7 +422,7 @@ impl GroupRead {
         }
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let mut read = Self::new(parse_group(args)?, ConsumerName::new(args.word()?.as_bytes())?);
         let mut count = None;
         while let Some(word) = args.next_word() {

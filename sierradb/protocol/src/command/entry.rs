@@ -1,22 +1,15 @@
 //! Looks up commands and subcommands by full name, and determines their ACL categories. Used by `COMMAND` and by
 //! permission checks.
 
-use bytes::Bytes;
-
 use crate::command::spec::{Flag, Spec};
-use crate::command::table::{AnyCommand, COMMANDS, Command, find};
-
-/// The first nine ACL categories of [`ALL_CATEGORIES`]. The remaining categories are not added here, because the
-/// array's length is part of its public type.
-pub const CATEGORIES: [&str; 9] =
-    ["read", "write", "pubsub", "admin", "dangerous", "fast", "slow", "connection", "transaction"];
+use crate::command::table::{COMMANDS, Command, find};
 
 /// The releases whose commands can be granted through their usual ACL categories. Newer commands are granted by no
 /// category except `@admin`.
 const STABLE_CATEGORY_RELEASES: [&str; 4] = ["0.3.1", "0.4.0", "0.5.0", "0.6.0"];
 
 /// The names of all ACL categories, without the leading `@`.
-pub const ALL_CATEGORIES: &[&str] = &[
+pub const CATEGORIES: &[&str] = &[
     "read",
     "write",
     "pubsub",
@@ -66,16 +59,8 @@ impl Entry {
 
     /// Returns the entry for a parsed command. If the request names a subcommand, returns the subcommand's entry.
     pub fn of(command: &Command) -> Self {
-        Self::from_words(command.spec(), || command.to_args())
-    }
-
-    /// Returns the entry for a parsed `AnyCommand`. If the request names a subcommand, returns the subcommand's entry.
-    pub fn of_any(command: &AnyCommand) -> Self {
-        Self::from_words(command.spec(), || command.to_args())
-    }
-
-    fn from_words(spec: &'static Spec, words: impl FnOnce() -> Vec<Bytes>) -> Self {
-        let named = || spec.subcommand(&words().get(1)?.to_ascii_uppercase());
+        let spec = command.spec();
+        let named = || spec.subcommand(&command.to_args().get(1)?.to_ascii_uppercase());
         match (!spec.subcommands.is_empty()).then(named).flatten() {
             Some(subcommand) => Self { parent: Some(spec), spec: subcommand },
             None => Self { parent: None, spec },
@@ -96,13 +81,13 @@ impl Entry {
         }
     }
 
-    /// Returns this command's ACL categories from [`ALL_CATEGORIES`]. Admin commands are excluded from the categories
+    /// Returns this command's ACL categories from [`CATEGORIES`]. Admin commands are excluded from the categories
     /// that are typically granted to applications, such as `@connection` and `@stream`.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
         let has = move |flag| self.spec.flags.contains(&flag);
         let groups = [self.parent.map(|parent| parent.group), Some(self.spec.group)];
         let is_of = move |group| groups.contains(&Some(group)) && !has(Flag::Admin);
-        ALL_CATEGORIES.iter().copied().filter(move |category| match *category {
+        CATEGORIES.iter().copied().filter(move |category| match *category {
             _ if self.spec.also_in.contains(category) => true,
             "read" => has(Flag::ReadOnly),
             "write" => has(Flag::Write),
@@ -187,6 +172,5 @@ mod tests {
         assert_eq!(of("exec"), ["slow", "transaction"]);
         assert_eq!(of("esub"), ["read", "pubsub", "slow", "stream"]);
         assert_eq!(of("eread"), ["read", "slow", "stream", "blocking"]);
-        assert!(ALL_CATEGORIES.starts_with(&CATEGORIES));
     }
 }

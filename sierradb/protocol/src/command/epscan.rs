@@ -50,6 +50,11 @@ pub struct EPScan {
 }
 
 impl EPScan {
+    /// Creates a scan of the whole partition.
+    pub fn new(partition: PartitionSelector) -> Self {
+        Self { partition, range: Range::ALL, is_reversed: false, count: None }
+    }
+
     /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(u64::MAX)

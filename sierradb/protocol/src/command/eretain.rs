@@ -6,7 +6,7 @@ use crate::args::{Args, Upper, set_once};
 use crate::command::arguments::{BYTES, COUNT, parse_bounded};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, HELP, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::limits::{POSITION_MAX, TIMESTAMP_MAX_MS};
 use crate::parse_error::ParseError;
@@ -34,15 +34,15 @@ pub(super) const SPEC: Spec = Spec {
             arity: -3,
             summary: "Deletes a rule. UNDO also restores the trimmed events of its streams whose grace period has not ended.",
             arguments: &[PREFIX, Argument::token("UNDO", "undo").optional()],
-            parse_any: Some(ERetain::parse_delete),
+            parse: ERetain::parse_delete,
             ..ADMIN
         },
-        Spec { since: ADMIN.since, parse_any: Some(|_| Ok(ERetain::Help.into())), ..HELP },
+        Spec { since: ADMIN.since, parse: |_| Ok(ERetain::Help.into()), ..HELP },
         Spec {
             name: "LIST",
             arity: 2,
             summary: "Lists the rules, and the consumer groups that hold them back.",
-            parse_any: Some(|_| Ok(ERetain::List.into())),
+            parse: |_| Ok(ERetain::List.into()),
             ..ADMIN
         },
         Spec {
@@ -56,7 +56,7 @@ pub(super) const SPEC: Spec = Spec {
                 BYTES,
                 Argument::token("DRYRUN", "dryrun").optional(),
             ],
-            parse_any: Some(ERetain::parse_set),
+            parse: ERetain::parse_set,
             ..ADMIN
         },
     ],
@@ -65,7 +65,6 @@ pub(super) const SPEC: Spec = Spec {
 
 /// A subcommand of `ERETAIN`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ERetain {
     /// Lists the subcommands.
     Help,
@@ -85,7 +84,6 @@ pub enum ERetain {
 /// Retention limits for all streams whose id starts with a prefix. An event is trimmed if it exceeds any limit. The
 /// server rejects a rule that has no limit or has a limit of 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RetentionRule {
     /// The stream id prefix that the rule applies to. It has no wildcards and must not be empty.
     pub prefix: String,
@@ -122,7 +120,7 @@ impl RetentionRule {
     }
 }
 
-impl From<ERetain> for AnyCommand {
+impl From<ERetain> for Command {
     fn from(command: ERetain) -> Self {
         Self::ERetain(command)
     }
@@ -138,7 +136,7 @@ impl ERetain {
         }
     }
 
-    fn parse_set(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_set(args: &mut Args<'_>) -> Result<Command, ParseError> {
         const OPTIONS: &[&str] = &["AGE", "COUNT", "BYTES", "DRYRUN"];
         let (mut rule, mut dry_run) = (RetentionRule::new(parse_prefix(args)?), None);
         // Prefixes are literal, so a trailing `*` would silently miss the events that the operator wants to expire.
@@ -168,7 +166,7 @@ impl ERetain {
         Ok(if dry_run.is_some() { Self::DryRun(rule) } else { Self::Set(rule) }.into())
     }
 
-    fn parse_delete(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse_delete(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let (prefix, mut undo) = (parse_prefix(args)?, None);
         while let Some(word) = args.next_word() {
             if !word.eq_ignore_ascii_case(b"UNDO") {
@@ -207,7 +205,7 @@ fn parse_prefix(args: &mut Args<'_>) -> Result<String, ParseError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::test_support::{parsed_any, refused, words};
+    use crate::command::test_support::{parsed, refused, words};
 
     #[test]
     fn every_eretain_subcommand_round_trips() {
@@ -219,7 +217,7 @@ mod tests {
             "ERETAIN DELETE UNDO",
             "ERETAIN DELETE a- UNDO",
         ] {
-            assert_eq!(parsed_any(line).to_args(), words(line));
+            assert_eq!(parsed(line).to_args(), words(line));
         }
     }
 

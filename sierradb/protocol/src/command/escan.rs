@@ -3,11 +3,13 @@
 use uuid::Uuid;
 
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::arguments::{COUNT, REV, STREAM_ID, STREAM_KEY, parse_count, take_key};
+use crate::command::arguments::{
+    COUNT, REV, STREAM_ID, STREAM_KEY, parse_count, set_flag_once, take_key,
+};
 use crate::command::event_range::{encode_range, parse_range};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::{AnyCommand, Command};
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::field::{EventField, FIELD_COUNT, FieldList};
 use crate::parse_error::ParseError;
@@ -54,9 +56,11 @@ pub(super) const SPEC: Spec = Spec {
         REV,
         FIELDS,
     ],
-    parse_any: Some(EScan::parse),
+    parse: EScan::parse,
     ..BASE
 };
+
+pub(super) const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY", "COUNT", "REV", "FIELDS"];
 
 /// `ESCAN`: reads the events of a stream within a range of versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,55 +75,52 @@ pub struct EScan {
     pub partition_key: Option<Uuid>,
     /// The maximum number of events to return. With 0, the reply only reports whether the range contains any events.
     pub count: Option<u64>,
-}
-
-/// `ESCAN … FIELDS <numfields> <field>…`: a scan that returns each event as an array of the selected fields instead of
-/// as a map.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EScanFields {
-    /// The scan without its `FIELDS` option.
-    pub scan: EScan,
-    /// The fields to return for each event, in order.
-    pub fields: FieldList,
+    /// If set, each event is returned as an array of these fields instead of as a map.
+    pub fields: Option<FieldList>,
 }
 
 impl EScan {
+    /// Creates a scan of the whole stream.
+    pub fn new(stream_id: StreamId) -> Self {
+        Self {
+            stream_id,
+            range: Range::ALL,
+            is_reversed: false,
+            partition_key: None,
+            count: None,
+            fields: None,
+        }
+    }
+
     /// Returns the requested count, or `u64::MAX` if only the size of the reply limits it.
     pub fn count(&self) -> u64 {
         self.count.unwrap_or(u64::MAX)
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let stream_id = args.stream_id()?;
         let (range, is_swapped) = parse_range(args, "version")?;
-        let (mut partition_key, mut count, mut reversed) = (None, None, None);
-        let mut fields: Option<FieldList> = None;
+        let mut scan = Self { range, ..Self::new(stream_id) };
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
-                b"KEY" | b"PARTITION_KEY" => take_key(&mut partition_key, &word, args)?,
-                b"COUNT" => set_once(&mut count, "COUNT", self::parse_count(args)?)?,
-                b"REV" => set_once(&mut reversed, "REV", ())?,
-                b"FIELDS" => set_once(&mut fields, "FIELDS", parse_field_list(args)?)?,
+                b"KEY" | b"PARTITION_KEY" => take_key(&mut scan.partition_key, &word, args)?,
+                b"COUNT" => set_once(&mut scan.count, "COUNT", self::parse_count(args)?)?,
+                b"REV" => set_flag_once(&mut scan.is_reversed, "REV")?,
+                b"FIELDS" => set_once(&mut scan.fields, "FIELDS", parse_field_list(args)?)?,
                 _ => {
-                    if let Some(list) = fields
+                    if let Some(list) = scan.fields
                         && EventField::from_name(&word).is_some()
                     {
                         return Err(ParseError::FieldCountMismatch {
                             count: list.as_slice().len(),
                         });
                     }
-                    let expected = &["KEY", "PARTITION_KEY", "COUNT", "REV", "FIELDS"];
-                    return Err(unknown_option(args.command(), expected, &word));
+                    return Err(unknown_option(args.command(), OPTIONS, &word));
                 }
             }
         }
-        let is_reversed = is_swapped || reversed.is_some();
-        let scan = Self { stream_id, range, is_reversed, partition_key, count };
-        Ok(match fields {
-            Some(fields) => AnyCommand::EScanFields(EScanFields { scan, fields }),
-            None => Command::EScan(scan).into(),
-        })
+        scan.is_reversed |= is_swapped;
+        Ok(Command::EScan(scan))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -128,18 +129,7 @@ impl EScan {
         words.option("PARTITION_KEY", self.partition_key);
         words.option("COUNT", self.count);
         words.flag("REV", self.is_reversed);
-    }
-}
-
-impl EScanFields {
-    /// Returns a request for `fields` of the events that `scan` selects.
-    pub fn new(scan: EScan, fields: FieldList) -> Self {
-        Self { scan, fields }
-    }
-
-    pub(crate) fn encode(&self, words: &mut Words) {
-        self.scan.encode(words);
-        encode_fields(self.fields, words);
+        self.fields.iter().for_each(|fields| encode_fields(*fields, words));
     }
 }
 

@@ -55,27 +55,9 @@ pub struct ESub {
 }
 
 impl ESub {
-    /// Returns each stream with its start version. `None` means `LATEST`.
-    pub fn starts(&self) -> impl Iterator<Item = (&StreamSource, Option<u64>)> {
-        let listed: BTreeMap<_, _> = self.from.entries().iter().map(|(id, at)| (id, *at)).collect();
-        let otherwise = self.from.otherwise();
-        self.sources
-            .iter()
-            .map(move |source| (source, listed.get(&source.stream_id).copied().or(otherwise)))
-    }
-
-    /// Parses only the list of streams. `EREAD` uses this, and parses its own options afterwards.
-    pub(crate) fn parse_sources(args: &mut Args<'_>) -> Result<Self, ParseError> {
-        let mut sources =
-            parse_source_list(args, |word| word == b"FROM" || READ_OPTIONS.contains(&word))?;
-        dedup_sources(&mut sources);
-        Ok(Self { sources, from: FollowFrom::Latest, window: None, push: PushKind::default() })
-    }
-
-    pub(crate) fn parse_from(&mut self, args: &mut Args<'_>) -> Result<(), ParseError> {
-        let known: BTreeSet<_> = self.sources.iter().map(|source| &source.stream_id).collect();
-        self.from = FollowFrom::parse(args, |name| parse_map_stream(name, &known))?;
-        Ok(())
+    /// Creates a subscription without a window.
+    pub fn new(sources: Vec<StreamSource>, from: FollowFrom<StreamId>) -> Self {
+        Self { sources, from, window: None, push: PushKind::default() }
     }
 
     pub(crate) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
@@ -89,11 +71,7 @@ impl ESub {
                     take_key(&mut only.partition_key, &word, args)?
                 }
                 (b"KEY" | b"PARTITION_KEY", _) => return Err(ParseError::PartitionKeyAfterOptions),
-                (b"FROM", sources) => {
-                    let known: BTreeSet<_> =
-                        sources.iter().map(|source| &source.stream_id).collect();
-                    options.parse_from(args, |name| parse_map_stream(name, &known))?;
-                }
+                (b"FROM", sources) => options.set_from(parse_stream_starts(sources, args)?)?,
                 (option, _) => {
                     if !options.parse_option(option, args)? {
                         let expected = &["KEY", "PARTITION_KEY", "FROM", "WINDOW", "PUSH"];
@@ -108,20 +86,28 @@ impl ESub {
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
-        // A stream named `KEY` would be an option directly after a stream without a key, so it comes first.
-        let is_key = |it: &&StreamSource| it.stream_id.as_bytes().eq_ignore_ascii_case(b"KEY");
-        let sources = || self.sources.iter();
-        for source in sources().filter(is_key).chain(sources().filter(|it| !is_key(it))) {
-            words.bytes(source.stream_id.to_bytes());
-            words.option("PARTITION_KEY", source.partition_key);
-        }
+        encode_sources(&self.sources, words);
         self.from.encode(words);
         words.option("WINDOW", self.window);
         encode_push(self.push, words);
     }
 }
 
-/// One stream of an [`ESub`].
+impl FollowFrom<StreamId> {
+    /// Returns each of `sources` with its start version. `None` means `LATEST`.
+    pub fn stream_starts<'a>(
+        &self,
+        sources: &'a [StreamSource],
+    ) -> impl Iterator<Item = (&'a StreamSource, Option<u64>)> {
+        let listed: BTreeMap<_, _> = self.entries().iter().map(|(id, at)| (id, *at)).collect();
+        let otherwise = self.otherwise();
+        sources
+            .iter()
+            .map(move |source| (source, listed.get(&source.stream_id).copied().or(otherwise)))
+    }
+}
+
+/// One stream of `ESUB` or `EREAD STREAMS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamSource {
     /// The id of the stream.
@@ -134,6 +120,32 @@ impl StreamSource {
     /// Returns the explicit partition key, or else the stream's default key.
     pub fn key(&self) -> Uuid {
         self.partition_key.unwrap_or_else(|| default_partition_key(self.stream_id.as_bytes()))
+    }
+}
+
+/// Parses the streams of `EREAD`, up to its first option.
+pub(super) fn parse_read_sources(args: &mut Args<'_>) -> Result<Vec<StreamSource>, ParseError> {
+    let mut sources =
+        parse_source_list(args, |word| word == b"FROM" || READ_OPTIONS.contains(&word))?;
+    dedup_sources(&mut sources);
+    Ok(sources)
+}
+
+/// Parses the value of `FROM` for `sources`.
+pub(super) fn parse_stream_starts(
+    sources: &[StreamSource],
+    args: &mut Args<'_>,
+) -> Result<FollowFrom<StreamId>, ParseError> {
+    let known: BTreeSet<_> = sources.iter().map(|source| &source.stream_id).collect();
+    FollowFrom::parse(args, |name| parse_map_stream(name, &known))
+}
+
+pub(super) fn encode_sources(sources: &[StreamSource], words: &mut Words) {
+    // A stream named `KEY` would be an option directly after a stream without a key, so it comes first.
+    let is_key = |it: &&StreamSource| it.stream_id.as_bytes().eq_ignore_ascii_case(b"KEY");
+    for source in sources.iter().filter(is_key).chain(sources.iter().filter(|it| !is_key(it))) {
+        words.bytes(source.stream_id.to_bytes());
+        words.option("PARTITION_KEY", source.partition_key);
     }
 }
 

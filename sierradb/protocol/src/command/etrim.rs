@@ -6,7 +6,7 @@ use crate::args::{Args, Upper};
 use crate::command::arguments::{STREAM_ID, STREAM_KEY, parse_bounded, set_flag_once, take_key};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::limits::POSITION_MAX;
 use crate::parse_error::ParseError;
@@ -32,13 +32,12 @@ pub(super) const SPEC: Spec = Spec {
         Argument::token("FORCE", "force").optional(),
         STREAM_KEY,
     ],
-    parse_any: Some(ETrim::parse),
+    parse: ETrim::parse,
     ..BASE
 };
 
 /// `ETRIM`: trims the oldest events of a stream, or restores them. The reply is the stream's new first version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ETrim {
     /// The stream to trim or restore.
     pub stream_id: StreamId,
@@ -70,24 +69,7 @@ impl ETrim {
         }
     }
 
-    /// Creates a request that restores the stream's trimmed events whose grace period has not ended.
-    pub fn undo(stream_id: StreamId) -> Self {
-        Self { stream_id, action: TrimAction::Undo, is_forced: false, partition_key: None }
-    }
-
-    /// Trims even events that a consumer group has not processed. The group never gets them.
-    #[must_use]
-    pub fn force(self) -> Self {
-        Self { is_forced: true, ..self }
-    }
-
-    /// Sets the partition key.
-    #[must_use]
-    pub fn partition_key(self, key: Uuid) -> Self {
-        Self { partition_key: Some(key), ..self }
-    }
-
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         const OPTIONS: &[&str] = &["BEFORE", "UNDO", "FORCE", "KEY", "PARTITION_KEY"];
         let stream_id = args.stream_id()?;
         let (mut action, mut is_forced, mut partition_key) = (None, false, None);
@@ -105,7 +87,7 @@ impl ETrim {
             }
         }
         let action = action.ok_or(ParseError::TrimAction)?;
-        Ok(AnyCommand::ETrim(Self { stream_id, action, is_forced, partition_key }))
+        Ok(Command::ETrim(Self { stream_id, action, is_forced, partition_key }))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -121,12 +103,12 @@ impl ETrim {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::test_support::{KEY, parsed_any, refused, words};
+    use crate::command::test_support::{KEY, parsed, refused, words};
 
     #[test]
     fn etrim_before_and_undo_round_trip() {
         for line in ["ETRIM UNDO BEFORE 0 FORCE", &format!("ETRIM a UNDO PARTITION_KEY {KEY}")] {
-            assert_eq!(parsed_any(line).to_args(), words(line));
+            assert_eq!(parsed(line).to_args(), words(line));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Parses and encodes the start and end arguments of `ESCAN` and `EPSCAN`.
 
-use crate::args::{Args, Upper, parse_number};
+use crate::args::{Args, parse_number};
+use crate::command::escan;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -42,7 +43,7 @@ pub(super) fn parse_range(
 }
 
 fn is_option(word: &[u8]) -> bool {
-    matches!(Upper::of(word).as_bytes(), b"KEY" | b"PARTITION_KEY" | b"COUNT" | b"REV" | b"FIELDS")
+    escan::OPTIONS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
 }
 
 pub(super) fn encode_range(range: Range, words: &mut Words) {

@@ -12,7 +12,7 @@ use crate::command::event_options::{AppendEvent, EventOptions, Keyword, parse_ev
 use crate::command::filter_options::{TAG, take_value};
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::filter::{Condition, FilterError};
 use crate::key::Key;
@@ -57,12 +57,12 @@ pub(super) const SPEC: Spec = Spec {
         )
         .multiple(),
     ],
-    parse_any: Some(EWrite::parse),
+    parse: EWrite::parse,
     ..BASE
 };
 
 /// The keywords that start a clause of an `EWRITE` request.
-const CLAUSES: &[&str] =
+pub(super) const CLAUSES: &[&str] =
     &["STRICT", "WITHPOSITION", "AFTER", "KEY", "PARTITION_KEY", "CHECK", "EVENT"];
 
 /// The keywords that may follow an event name in an `EWRITE` request.
@@ -71,7 +71,6 @@ const EVENT_OPTIONS: &[&str] =
 
 /// `EWRITE`: appends all events or none, and only if every condition holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EWrite {
     /// The id that the server derives the event ids from. `None` is sent as `*`.
     pub write_id: Option<Bytes>,
@@ -90,7 +89,6 @@ pub struct EWrite {
 
 /// One event of an [`EWrite`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WriteEvent {
     /// The event to append.
     pub event: AppendEvent,
@@ -99,7 +97,7 @@ pub struct WriteEvent {
 }
 
 impl EWrite {
-    /// Creates the request from its fields.
+    /// Creates a write without `WITHPOSITION` and `AFTER`.
     pub fn new(
         write_id: Option<Bytes>,
         key: Option<Key>,
@@ -115,7 +113,7 @@ impl EWrite {
         self.write_id.is_some() || self.events.iter().all(|it| it.event.event_id.is_some())
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let mut write = Self::new(parse_write_id(args)?, None, Vec::new(), Vec::with_capacity(1));
         let mut has_strict = false;
         while let Some(word) = args.next_word() {
@@ -156,7 +154,7 @@ impl EWrite {
         if write.events.is_empty() {
             return Err(ParseError::MissingEvent);
         }
-        Ok(AnyCommand::EWrite(write))
+        Ok(Command::EWrite(write))
     }
 
     fn check_option_order(&self, option: &'static str) -> Result<(), ParseError> {

@@ -9,7 +9,7 @@ use crate::command::arguments::{
 use crate::command::ewrite::parse_write_id;
 use crate::command::spec::{Argument, ArgumentKind as Kind, BASE, Flag, Spec};
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::key::Key;
 use crate::parse_error::ParseError;
@@ -27,7 +27,7 @@ pub(super) const SPEC: Spec = Spec {
         Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
         WITHPOSITION,
     ],
-    parse_any: Some(EWritten::parse),
+    parse: EWritten::parse,
     ..BASE
 };
 
@@ -35,7 +35,6 @@ const OPTIONS: &[&str] = &["KEY", "PARTITION_KEY", "WITHPOSITION"];
 
 /// `EWRITTEN`: returns the reply that a retry of a stored `EWRITE` would get, or null.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EWritten {
     /// The id of the write.
     pub write_id: Bytes,
@@ -46,12 +45,12 @@ pub struct EWritten {
 }
 
 impl EWritten {
-    /// Creates the request from its fields.
+    /// Creates the request without `WITHPOSITION`.
     pub fn new(write_id: Bytes, key: Option<Key>) -> Self {
         Self { write_id, key, with_position: false }
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let mut written = Self::new(parse_write_id(args)?.ok_or(ParseError::NoWriteId)?, None);
         while let Some(word) = args.next_word() {
             match Upper::of(&word).as_bytes() {
@@ -64,7 +63,7 @@ impl EWritten {
                 _ => return Err(unknown_option(SPEC.name, OPTIONS, &word)),
             }
         }
-        Ok(AnyCommand::EWritten(written))
+        Ok(Command::EWritten(written))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {

@@ -2,10 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use bytes::Bytes;
-
 use crate::args::{Args, Upper, parse_number, set_once};
-use crate::command::follow_from::{EntryErrorFn, FollowFrom};
+use crate::command::follow_from::FollowFrom;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 
@@ -37,12 +35,8 @@ impl<Name> Default for FollowOptions<Name> {
 }
 
 impl<Name> FollowOptions<Name> {
-    pub(super) fn parse_from(
-        &mut self,
-        args: &mut Args<'_>,
-        read: impl Fn(Bytes) -> Result<Name, EntryErrorFn>,
-    ) -> Result<(), ParseError> {
-        set_once(&mut self.from, "FROM", FollowFrom::parse(args, read)?)
+    pub(super) fn set_from(&mut self, from: FollowFrom<Name>) -> Result<(), ParseError> {
+        set_once(&mut self.from, "FROM", from)
     }
 
     /// Parses the value of `WINDOW` or `PUSH`. Returns false if `option` is neither.

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::args::{Args, Upper, set_once};
-use crate::command::arguments::parse_integer;
+use crate::command::arguments::{parse_integer, set_flag_once};
 use crate::command::auth::Auth;
 use crate::command::client::check_name;
 use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
-use crate::command::table::{AnyCommand, Command};
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
@@ -41,7 +41,7 @@ pub(super) const SPEC: Spec = Spec {
         ]),
     )
     .optional()],
-    parse_any: Some(Hello::parse),
+    parse: Hello::parse,
     ..BASE
 };
 
@@ -60,55 +60,16 @@ pub enum RespVersion {
 /// If any clause fails, none takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {
-    /// The protocol version to switch to. With `None`, the protocol is unchanged and the other fields are `None` too.
+    /// The protocol version to switch to. With `None`, the protocol is unchanged and no other field is set.
     pub version: Option<RespVersion>,
     /// User and password.
     pub auth: Option<Auth>,
     /// The new name of the connection. An empty name clears it.
     pub name: Option<Bytes>,
-}
-
-/// `HELLO <protover> … DATABASE_ID <id>`. If the server's database has a different id, the server rejects the request
-/// and closes the connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct CheckedHello {
-    /// The `HELLO` arguments other than `DATABASE_ID`. They must include a protocol version.
-    pub hello: Hello,
-    /// The database that the client expects.
-    pub database_id: Uuid,
-}
-
-impl CheckedHello {
-    /// Creates a `HELLO` that selects protocol `version`, and fails unless the server's database has the id
-    /// `database_id`.
-    pub fn new(version: RespVersion, database_id: Uuid) -> Self {
-        Self { hello: Hello { version: Some(version), ..Hello::default() }, database_id }
-    }
-
-    pub(crate) fn encode(&self, words: &mut Words) {
-        self.hello.encode(words);
-        words.option("DATABASE_ID", Some(self.database_id));
-    }
-}
-
-/// `HELLO <protover> … LAYOUT`, whose reply also has the key rule, the number of buckets, and the buckets that the node
-/// leads.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LayoutHello {
-    /// The other arguments, which include a protocol version.
-    pub hello: Hello,
-    /// The database that the client expects, as in [`CheckedHello`].
+    /// The database that the client expects. A server with another one rejects the request and closes the connection.
     pub database_id: Option<Uuid>,
-}
-
-impl LayoutHello {
-    pub(crate) fn encode(&self, words: &mut Words) {
-        self.hello.encode(words);
-        words.option("DATABASE_ID", self.database_id);
-        words.keyword("LAYOUT");
-    }
+    /// Whether the reply also has the key rule, the number of buckets, and the buckets that the node leads.
+    pub with_layout: bool,
 }
 
 impl RespVersion {
@@ -122,9 +83,9 @@ impl RespVersion {
 }
 
 impl Hello {
-    fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         let Some(word) = args.next_word() else {
-            return Ok(Command::Hello(Self::default()).into());
+            return Ok(Command::Hello(Self::default()));
         };
         let number = parse_integer(&word).ok_or(ParseError::HelloVersionNumber)?;
         let version = match number {
@@ -132,8 +93,7 @@ impl Hello {
             3 => RespVersion::V3,
             _ => return Err(ParseError::HelloVersion),
         };
-        let mut hello = Self { version: Some(version), auth: None, name: None };
-        let (mut database_id, mut layout) = (None, None);
+        let mut hello = Self { version: Some(version), ..Self::default() };
         while let Some(word) = args.next_word() {
             let fault = || ParseError::HelloOption { word: Quoted::new(&word) };
             match Upper::of(&word).as_bytes() {
@@ -149,17 +109,13 @@ impl Hello {
                 }
                 b"DATABASE_ID" if !args.is_empty() => {
                     let id = args.uuid("DATABASE_ID", "database id")?;
-                    set_once(&mut database_id, "DATABASE_ID", id)?;
+                    set_once(&mut hello.database_id, "DATABASE_ID", id)?;
                 }
-                b"LAYOUT" => set_once(&mut layout, "LAYOUT", ())?,
+                b"LAYOUT" => set_flag_once(&mut hello.with_layout, "LAYOUT")?,
                 _ => return Err(fault()),
             }
         }
-        Ok(match database_id {
-            _ if layout.is_some() => AnyCommand::LayoutHello(LayoutHello { hello, database_id }),
-            Some(database_id) => AnyCommand::CheckedHello(CheckedHello { hello, database_id }),
-            None => Command::Hello(hello).into(),
-        })
+        Ok(Command::Hello(hello))
     }
 
     pub(crate) fn encode(&self, words: &mut Words) {
@@ -171,5 +127,7 @@ impl Hello {
             words.bytes(password.clone());
         }
         words.option_bytes("SETNAME", self.name.as_ref());
+        words.option("DATABASE_ID", self.database_id);
+        words.flag("LAYOUT", self.with_layout);
     }
 }

@@ -5,7 +5,9 @@
 //! An evident slip in `EMAPPEND` is always refused, because earlier releases have created streams from such slips.
 
 use crate::args::parse_number;
+use crate::command::spec::Flag;
 use crate::command::suggest::nearest_keyword;
+use crate::command::table::COMMANDS;
 use crate::id::parse_uuid;
 use crate::limits::SUGGEST_MAX_BYTES;
 use crate::parse_error::misplaced;
@@ -13,11 +15,11 @@ use crate::quote::Quoted;
 use crate::refusal::Refusal;
 use crate::version::ExpectedVersion;
 
-/// The keywords of the commands for events and subscriptions.
-const KEYWORDS: &str = "AFTER AGE ALL BEFORE BLOCK BYTES CHECK COUNT CURRENT CURSOR DEFAULT DELAY DRYRUN EVENT \
-    EVENT_ID EXPECTED_VERSION FIELDS FROM KEY LANES LATEST LEASE MAP MESSAGE METADATA NAME NO NONE NOPAYLOAD OR \
-    ORDERED PARTITIONS PARTITION_KEY PAUSED PAYLOAD PREFIX PUSH REASON REV REVISIT SINCE STREAM STREAMS STRICT TAG \
-    TIME TIMESTAMP TRIES UNDO WHOLE WINDOW WITHPOSITION YES";
+/// Keywords of the administrative commands for events, which [`is_keyword`] does not take from the command table.
+const ADMIN_KEYWORDS: &[&str] = &[
+    "AGE", "ALL", "BEFORE", "CURRENT", "CURSOR", "DRYRUN", "NO", "NONE", "PAUSED", "REASON",
+    "UNDO", "YES",
+];
 
 /// Words that users guess for an option, with the option if a command has it.
 const GUESSES: &[(&str, &str)] = &[
@@ -112,7 +114,7 @@ impl StreamList {
         let is_guess = || GUESSES.iter().any(|it| it.0 == word);
         if is_capitals || is_value(next) {
             is_guess()
-                || KEYWORDS.split(' ').any(|it| it == word)
+                || is_keyword(word)
                 || nearest_keyword(word.as_bytes(), self.options().iter().copied()).is_some()
         } else if self == Self::Append {
             // Ordinary words are ordinary stream ids, so they count only if no typical event name follows.
@@ -164,6 +166,14 @@ fn keyword_spelling(id: &[u8]) -> Option<String> {
     Some(str::from_utf8(word).ok()?.trim_matches('-').to_ascii_uppercase().replace('-', "_"))
 }
 
+/// Returns whether `word` is a keyword of a command for events or subscriptions.
+fn is_keyword(word: &str) -> bool {
+    let commands = COMMANDS.iter().filter(|it| matches!(it.group, "event" | "subscription"));
+    let mut specs = commands.flat_map(|it| std::iter::once(it).chain(it.subcommands));
+    ADMIN_KEYWORDS.contains(&word)
+        || specs.any(|it| !it.flags.contains(&Flag::Admin) && it.has_keyword(word))
+}
+
 fn is_capitalised(word: &[u8]) -> bool {
     word.first().is_some_and(u8::is_ascii_uppercase)
 }
@@ -191,21 +201,18 @@ fn is_typo(word: &str, option: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Argument, ArgumentKind, Entry};
-
-    fn assert_listed(arguments: &[Argument]) {
-        for argument in arguments {
-            let is_listed = |token| token == "*" || KEYWORDS.split(' ').any(|it| it == token);
-            assert!(argument.token.is_none_or(is_listed), "{:?}", argument.token);
-            if let ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts) = argument.kind {
-                assert_listed(parts);
-            }
-        }
-    }
 
     #[test]
-    fn every_keyword_of_the_commands_for_events_is_listed() {
-        let entries = Entry::all().filter(|it| it.categories().any(|it| it == "stream"));
-        entries.for_each(|it| assert_listed(it.spec.arguments));
+    fn keywords_of_the_commands_for_events_are_recognised() {
+        let keywords = "AFTER AGE ALL BEFORE BLOCK BYTES CHECK COUNT CURRENT CURSOR DEFAULT DELAY DRYRUN EVENT \
+            EVENT_ID EXPECTED_VERSION FIELDS FROM KEY LANES LATEST LEASE MAP MESSAGE METADATA NAME NO NONE NOPAYLOAD OR \
+            ORDERED PARTITIONS PARTITION_KEY PAUSED PAYLOAD PREFIX PUSH REASON REV REVISIT SINCE STREAM STREAMS STRICT TAG \
+            TIME TIMESTAMP TRIES UNDO WHOLE WINDOW WITHPOSITION YES";
+        for word in keywords.split(' ') {
+            assert!(is_keyword(word), "{word}");
+        }
+        for word in ["", "ORDERS", "SETNAME", "USER"] {
+            assert!(!is_keyword(word), "{word}");
+        }
     }
 }

@@ -1,12 +1,16 @@
 //! Typed commands, parsed from the arguments of a request and encoded back into them.
 //!
 //! Each command, or small family of commands, has one file with its type, its [`Spec`] (arity, flags, documentation), its
-//! parser and its encoder. The [`table`] lists all specs. [`AnyCommand::parse`] looks up the name, checks the arity, selects
+//! parser and its encoder. The [`table`] lists all specs. [`Command::parse`] looks up the name, checks the arity, selects
 //! the subcommand if there is one, and calls the parser of that spec.
+//!
+//! A command is one struct, or one enum of its subcommands, and an option is a field. The constructor `new` takes the
+//! required arguments, so code that writes `EScan { count, ..EScan::new(id) }` is not affected by a new option. Every
+//! command has an encoder, because the server's request log and audit log record requests in their encoded form.
 //!
 //! Invariants:
 //!
-//! - [`AnyCommand::from_args`] applied to the result of [`AnyCommand::to_args`] returns the same command.
+//! - [`Command::from_args`] applied to the result of [`Command::to_args`] returns the same command.
 //! - Parsing has no side effects, and checks only the request itself. The server checks everything that depends on its state,
 //!   such as whether a partition exists.
 
@@ -14,7 +18,6 @@
 #![deny(unnameable_types)]
 
 mod acl;
-mod acl_tools;
 mod arguments;
 mod auth;
 mod check;
@@ -38,7 +41,6 @@ mod epseek;
 mod epseq;
 mod epsub;
 mod eread;
-mod eread_filtered;
 mod eretain;
 mod escan;
 mod eseek;
@@ -74,35 +76,33 @@ mod words;
 #[cfg(test)]
 pub(crate) mod test_support;
 
-pub use acl::{Acl, Rules};
-pub use acl_tools::{AclDryRun, AclGenPass, AclShare};
+pub use acl::{Acl, SecretArgs};
 pub use auth::Auth;
 pub use client::{
-    ClientCommand, ClientFilter, ClientKind, ClientList, ClientOrdered, LibraryAttribute,
-    ReplyMode, SkipMe, Switch,
+    ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,
+    Switch,
 };
 pub use command_hints::CommandNote;
 pub use command_query::CommandQuery;
 pub use config::ConfigQuery;
 pub use eack::EAck;
-pub use eall::{AllStart, EAll, EAllFiltered, EAllOrdered};
+pub use eall::{AllStart, EAll};
 pub use eappend::EAppend;
-pub use ebackup::{EBackup, EBackupCut, EBackupDone, EBackupForget};
+pub use ebackup::EBackup;
 pub use ecluster::ECluster;
 pub use eerase::{EErase, EraseTarget};
 pub use eerasure::{EErasure, ErasureCursor};
-pub use eget::{EGet, EGetPositioned};
+pub use eget::EGet;
 pub use egroup::{EGroup, GroupCreate, GroupRead, GroupSeek, GroupStart, GroupUpdate, RetryStream};
 pub use emappend::EMAppend;
-pub use entry::{ALL_CATEGORIES, CATEGORIES, Entry};
+pub use entry::{CATEGORIES, Entry};
 pub use epscan::EPScan;
 pub use epseek::EPSeek;
 pub use epseq::EPSeq;
-pub use epsub::{EPSub, EPSubFiltered};
+pub use epsub::EPSub;
 pub use eread::{ERead, ReadSources};
-pub use eread_filtered::{EReadFiltered, FilteredSources};
 pub use eretain::{ERetain, RetentionRule};
-pub use escan::{EScan, EScanFields};
+pub use escan::EScan;
 pub use eseek::ESeek;
 pub use esinfo::ESInfo;
 pub use estreams::EStreams;
@@ -115,7 +115,7 @@ pub use ewrite::{EWrite, WriteEvent};
 pub use ewritten::EWritten;
 pub use follow_from::FollowFrom;
 pub use follow_options::PushKind;
-pub use hello::{CheckedHello, Hello, LayoutHello, RespVersion};
+pub use hello::{Hello, RespVersion};
 pub use latency::Latency;
 pub use lookalike::{StreamList, looks_like_json};
 pub use memory::{MEMORY_SAMPLES, Memory};
@@ -124,5 +124,5 @@ pub use pubsub::{Channel, Pattern, PubSub, Topic};
 pub use redis::{ModuleQuery, OnlyDatabase};
 pub use slowlog::SlowLog;
 pub use spec::{Argument, ArgumentKind, Flag, Spec};
-pub use table::{AnyCommand, Command};
+pub use table::Command;
 pub use usage::syntax;

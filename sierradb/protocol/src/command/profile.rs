@@ -11,9 +11,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::command::{
-    Acl, AnyCommand, AppendEvent, Auth, Channel, ClientCommand, Command, ConfigQuery, EBackup,
-    ECluster, EErasure, EGroup, ERetain, ESub, EWrite, EraseTarget, Latency, Memory, PubSub,
-    ReadSources, SlowLog,
+    Acl, AppendEvent, Auth, Channel, ClientCommand, Command, ConfigQuery, EBackup, ECluster,
+    EErasure, EGroup, ERetain, EWrite, EraseTarget, Latency, Memory, PubSub, ReadSources, SlowLog,
+    StreamSource,
 };
 use crate::{Filter, PartitionSelector, StreamId};
 
@@ -83,7 +83,7 @@ pub enum Needs<'a> {
     /// Read access to this stream.
     Read(&'a StreamId),
     /// Read access to each of these streams.
-    ReadEach(&'a ESub),
+    ReadEach(&'a [StreamSource]),
     /// Read access to all streams with this prefix.
     ReadPrefix(&'a [u8]),
     /// Read access to all streams in which this filter can match an event.
@@ -105,49 +105,104 @@ pub enum Needs<'a> {
 impl<'a> Profile<'a> {
     /// Returns the profile of `command`.
     #[inline]
-    pub fn of(command: &'a AnyCommand) -> Self {
+    pub fn of(command: &'a Command) -> Self {
         match command {
-            AnyCommand::Base(command) => Self::for_base_command(command),
-            AnyCommand::EWrite(it) => Self {
+            Command::EAppend(it) => {
+                let id = &it.event.stream_id;
+                let scope = it.partition_key.map_or(Scope::AppendToStream(id), Scope::AppendToKey);
+                Self { stream_id: Some(id), ..Self::new(scope, Needs::Write(id)) }
+            }
+            Command::EMAppend(it) => Self {
+                stream_id: it.events.first().map(|event| &event.stream_id),
+                ..Self::new(Scope::AppendToKey(it.partition_key), Needs::WriteEach(&it.events))
+            },
+            Command::EWrite(it) => Self {
                 stream_id: it.events.first().map(|it| &it.event.stream_id),
                 ..Self::new(Scope::Write(it), Needs::WriteAndCheck(it))
             },
-            AnyCommand::EWritten(_) | AnyCommand::EGetPositioned(_) => {
+            Command::EScan(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::ESVer(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::ESInfo(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::ESeek(it) => Self::stream(&it.stream_id, it.partition_key),
+            Command::Memory(Memory::Usage { stream_id, .. }) => {
+                Self { stream_id: None, ..Self::stream(stream_id, None) }
+            }
+            Command::EPScan(it) => Self::new(Scope::Partition(it.partition), READ_ALL),
+            Command::EPSeq(it) => Self::new(Scope::Partition(it.partition), Needs::Nothing),
+            Command::EPSeek(it) => Self::new(Scope::Partition(it.partition), Needs::Nothing),
+            Command::EGet(_) | Command::EWritten(_) | Command::EBackup(EBackup::Help) => {
                 Self::read(Needs::Nothing, None)
             }
-            AnyCommand::EScanFields(it) => Self::stream(&it.scan.stream_id, it.scan.partition_key),
-            AnyCommand::EAllOrdered(_) | AnyCommand::EBackupCut(_) => Self::read(READ_ALL, None),
-            AnyCommand::EAllFiltered(it) => Self::read(Needs::Filter(&it.filter), it.block_ms),
-            AnyCommand::EReadFiltered(it) => {
-                Self { may_block: true, ..Self::read(Needs::Filter(&it.filter), it.block_ms) }
+            Command::EAll(it) => Self::read(Needs::Filter(&it.filter), it.block_ms),
+            Command::ERead(it) => {
+                let needs = match &it.sources {
+                    ReadSources::Streams { sources, .. } => Needs::ReadEach(sources),
+                    ReadSources::Partitions { .. } | ReadSources::Key { .. } => {
+                        Needs::Filter(&it.filter)
+                    }
+                };
+                Self { may_block: true, ..Self::read(needs, it.block_ms) }
             }
-            AnyCommand::EPSubFiltered(it) => Self::subscription(Needs::Filter(&it.filter)),
-            AnyCommand::EGroup(command) => Self::for_group_command(command),
+            Command::EStreams(it) => {
+                Self::read(it.prefix.as_deref().map_or(READ_ALL, Needs::ReadPrefix), None)
+            }
+            Command::EGroup(command) => Self::for_group_command(command),
             // `is_audited` is not set, because the handler logs the erasure itself, omitting the event ids.
-            AnyCommand::EErase(erase) => match &erase.target {
+            Command::EErase(erase) => match &erase.target {
                 EraseTarget::Stream(id) => Self { is_long_running: true, ..Self::removal(id) },
                 EraseTarget::Events(_) => Self { is_long_running: true, ..EXCLUSIVE },
             },
-            AnyCommand::EErasure(EErasure::Help) => Self { is_long_running: true, ..EXCLUSIVE },
-            AnyCommand::EErasure(EErasure::Find { .. } | EErasure::List(_)) => {
+            Command::EErasure(EErasure::Help) => Self { is_long_running: true, ..EXCLUSIVE },
+            Command::EErasure(EErasure::Find { .. } | EErasure::List(_)) => {
                 Self { needs: READ_ALL, is_long_running: true, ..EXCLUSIVE }
             }
-            AnyCommand::ETrim(it) => Self { is_audited: true, ..Self::removal(&it.stream_id) },
-            AnyCommand::ERetain(it) => Self {
+            Command::ETrim(it) => Self { is_audited: true, ..Self::removal(&it.stream_id) },
+            Command::ERetain(it) => Self {
                 needs: it.prefix().map_or(Needs::Nothing, Needs::WritePrefix),
                 is_long_running: matches!(it, ERetain::DryRun(_) | ERetain::Undo(_)),
                 is_audited: !matches!(it, ERetain::Help | ERetain::List | ERetain::DryRun(_)),
                 ..EXCLUSIVE
             },
-            AnyCommand::AclGenPass(_) => INDEPENDENT,
-            AnyCommand::AclDryRun(_)
-            | AnyCommand::ClientOrdered(_)
-            | AnyCommand::EBackupDone(_) => EXCLUSIVE,
-            AnyCommand::AclShare(_) | AnyCommand::EBackupForget(_) => {
+            Command::EBackup(EBackup::Moment { .. } | EBackup::Read { .. }) => {
+                Self::read(READ_ALL, None)
+            }
+            Command::EBackup(EBackup::Done { .. }) => EXCLUSIVE,
+            Command::ESub(it) => Self::subscription(Needs::ReadEach(&it.sources)),
+            Command::EPSub(it) => Self::subscription(Needs::Filter(&it.filter)),
+            Command::Subscribe(channels) => Self::subscription(Needs::Channels(channels)),
+            Command::PSubscribe(globs) => Self::subscription(Needs::Patterns(globs)),
+            Command::EUnsub(_) | Command::Unsubscribe(_) | Command::PUnsubscribe(_) => EXCLUSIVE,
+            Command::EAck(_) | Command::PubSub(PubSub::NumPat | PubSub::Help) => INDEPENDENT,
+            Command::PubSub(_) => Self { needs: READ_ALL, ..INDEPENDENT },
+            Command::Multi => Self { lasts: true, skips_queue: true, ..INDEPENDENT },
+            Command::Discard | Command::Watch(_) => Self { skips_queue: true, ..INDEPENDENT },
+            // `EXEC` is exclusive here, but the server replaces its scope with the scope of the queued commands.
+            Command::Exec | Command::Quit | Command::Reset => {
+                Self { skips_queue: true, ..EXCLUSIVE }
+            }
+            Command::Auth(auth) => Self { login: Some(auth), ..EXCLUSIVE },
+            Command::Hello(hello) => Self { login: hello.auth.as_ref(), ..EXCLUSIVE },
+            // `ACL SETUSER` is not listed here, because its handler logs it with the passwords removed.
+            Command::Acl(Acl::DelUser(_) | Acl::Load | Acl::LogReset | Acl::Share)
+            | Command::EBackup(EBackup::Forget)
+            | Command::Config(ConfigQuery::Set(_) | ConfigQuery::ResetStat)
+            | Command::ECluster(ECluster::Drain(_) | ECluster::Remove(_) | ECluster::Replace(_)) => {
                 Self { is_audited: true, ..EXCLUSIVE }
             }
-            AnyCommand::CheckedHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
-            AnyCommand::LayoutHello(it) => Self { login: it.hello.auth.as_ref(), ..EXCLUSIVE },
+            Command::Client(ClientCommand::Kill(_) | ClientCommand::KillAddress(_))
+            | Command::Latency(Latency::Reset(_))
+            | Command::SlowLog(SlowLog::Reset) => Self { is_audited: true, ..INDEPENDENT },
+            Command::Acl(Acl::GenPass { .. }) => INDEPENDENT,
+            Command::Client(ClientCommand::Ordered(_)) => EXCLUSIVE,
+            Command::Acl(_) | Command::Config(_) | Command::ECluster(_) => EXCLUSIVE,
+            Command::Memory(Memory::Stats | Memory::Help) => EXCLUSIVE,
+            Command::Info(_) | Command::DbSize | Command::Role => EXCLUSIVE,
+            Command::Module(_) | Command::Cluster(_) | Command::ReadOnly | Command::ReadWrite => {
+                EXCLUSIVE
+            }
+            Command::Client(_) | Command::Latency(_) | Command::SlowLog(_) => INDEPENDENT,
+            Command::Ping(_) | Command::Echo(_) | Command::Time => INDEPENDENT,
+            Command::Command(_) | Command::Select(_) | Command::Unwatch => INDEPENDENT,
         }
     }
 
@@ -186,76 +241,6 @@ impl<'a> Profile<'a> {
             | EGroup::Resume(_)
             | EGroup::Skip { .. }
             | EGroup::Update(_) => Self { is_audited: true, ..EXCLUSIVE },
-        }
-    }
-
-    #[inline]
-    fn for_base_command(command: &'a Command) -> Self {
-        match command {
-            Command::EAppend(it) => {
-                let id = &it.event.stream_id;
-                let scope = it.partition_key.map_or(Scope::AppendToStream(id), Scope::AppendToKey);
-                Self { stream_id: Some(id), ..Self::new(scope, Needs::Write(id)) }
-            }
-            Command::EMAppend(it) => Self {
-                stream_id: it.events.first().map(|event| &event.stream_id),
-                ..Self::new(Scope::AppendToKey(it.partition_key), Needs::WriteEach(&it.events))
-            },
-            Command::EScan(it) => Self::stream(&it.stream_id, it.partition_key),
-            Command::ESVer(it) => Self::stream(&it.stream_id, it.partition_key),
-            Command::ESInfo(it) => Self::stream(&it.stream_id, it.partition_key),
-            Command::ESeek(it) => Self::stream(&it.stream_id, it.partition_key),
-            Command::Memory(Memory::Usage { stream_id, .. }) => {
-                Self { stream_id: None, ..Self::stream(stream_id, None) }
-            }
-            Command::EPScan(it) => Self::new(Scope::Partition(it.partition), READ_ALL),
-            Command::EPSeq(it) => Self::new(Scope::Partition(it.partition), Needs::Nothing),
-            Command::EPSeek(it) => Self::new(Scope::Partition(it.partition), Needs::Nothing),
-            Command::EGet(_) | Command::EBackup(EBackup::Help) => Self::read(Needs::Nothing, None),
-            Command::EAll(_) | Command::EBackup(_) => Self::read(READ_ALL, None),
-            Command::ERead(it) => {
-                let needs = match &it.sources {
-                    ReadSources::Streams(streams) => Needs::ReadEach(streams),
-                    ReadSources::Partitions(_) => READ_ALL,
-                };
-                Self { may_block: true, ..Self::read(needs, it.block_ms) }
-            }
-            Command::EStreams(it) => {
-                Self::read(it.prefix.as_deref().map_or(READ_ALL, Needs::ReadPrefix), None)
-            }
-            Command::ESub(streams) => Self::subscription(Needs::ReadEach(streams)),
-            Command::EPSub(_) => Self::subscription(READ_ALL),
-            Command::Subscribe(channels) => Self::subscription(Needs::Channels(channels)),
-            Command::PSubscribe(globs) => Self::subscription(Needs::Patterns(globs)),
-            Command::EUnsub(_) | Command::Unsubscribe(_) | Command::PUnsubscribe(_) => EXCLUSIVE,
-            Command::EAck(_) | Command::PubSub(PubSub::NumPat | PubSub::Help) => INDEPENDENT,
-            Command::PubSub(_) => Self { needs: READ_ALL, ..INDEPENDENT },
-            Command::Multi => Self { lasts: true, skips_queue: true, ..INDEPENDENT },
-            Command::Discard | Command::Watch(_) => Self { skips_queue: true, ..INDEPENDENT },
-            // `EXEC` is exclusive here, but the server replaces its scope with the scope of the queued commands.
-            Command::Exec | Command::Quit | Command::Reset => {
-                Self { skips_queue: true, ..EXCLUSIVE }
-            }
-            Command::Auth(auth) => Self { login: Some(auth), ..EXCLUSIVE },
-            Command::Hello(hello) => Self { login: hello.auth.as_ref(), ..EXCLUSIVE },
-            // `ACL SETUSER` is not listed here, because its handler logs it with the passwords removed.
-            Command::Acl(Acl::DelUser(_) | Acl::Load | Acl::LogReset)
-            | Command::Config(ConfigQuery::Set(_) | ConfigQuery::ResetStat)
-            | Command::ECluster(ECluster::Drain(_) | ECluster::Remove(_) | ECluster::Replace(_)) => {
-                Self { is_audited: true, ..EXCLUSIVE }
-            }
-            Command::Client(ClientCommand::Kill(_) | ClientCommand::KillAddress(_))
-            | Command::Latency(Latency::Reset(_))
-            | Command::SlowLog(SlowLog::Reset) => Self { is_audited: true, ..INDEPENDENT },
-            Command::Acl(_) | Command::Config(_) | Command::ECluster(_) => EXCLUSIVE,
-            Command::Memory(Memory::Stats | Memory::Help) => EXCLUSIVE,
-            Command::Info(_) | Command::DbSize | Command::Role => EXCLUSIVE,
-            Command::Module(_) | Command::Cluster(_) | Command::ReadOnly | Command::ReadWrite => {
-                EXCLUSIVE
-            }
-            Command::Client(_) | Command::Latency(_) | Command::SlowLog(_) => INDEPENDENT,
-            Command::Ping(_) | Command::Echo(_) | Command::Time => INDEPENDENT,
-            Command::Command(_) | Command::Select(_) | Command::Unwatch => INDEPENDENT,
         }
     }
 

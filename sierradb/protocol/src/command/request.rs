@@ -5,33 +5,24 @@ use bytes::Bytes;
 use crate::args::{Args, Upper};
 use crate::command::command_hints::CommandNote;
 use crate::command::spec::Spec;
-use crate::command::table::{self, AnyCommand, Command};
+use crate::command::table::{self, Command};
 use crate::command::words::Words;
 use crate::key::KeyRule;
 use crate::parse_error::ParseError;
 use crate::quote::Quoted;
 use crate::request::{Request, RequestWords, Span, Word};
 
-impl AnyCommand {
+impl Command {
     /// Parses a request. Payloads and names share the request's memory instead of being copied.
     ///
-    /// The commands for one stream keep their key as a UUID, so `KEY <name>` is resolved here, with the default key
-    /// rule. Use [`AnyCommand::parse_with`] for a database that may have another rule.
+    /// The commands for one stream keep their key as a UUID, so `KEY <name>` is resolved here, with the database's key
+    /// rule `rule`.
     ///
     /// # Errors
     ///
     /// Returns a [`ParseError`] with the exact text to send to the client. An empty request is reported as an unknown
     /// command with an empty name.
-    pub fn parse(request: &Request<'_>) -> Result<Self, ParseError> {
-        Self::parse_with(request, KeyRule::WholeName)
-    }
-
-    /// Like [`AnyCommand::parse`], but for a database with the key rule `rule`.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`AnyCommand::parse`].
-    pub fn parse_with(request: &Request<'_>, rule: KeyRule) -> Result<Self, ParseError> {
+    pub fn parse(request: &Request<'_>, rule: KeyRule) -> Result<Self, ParseError> {
         let mut words = request.words();
         let name = words.next().map(Word::as_bytes).unwrap_or_default();
         let Some(spec) = table::find(name) else { return Err(unknown_command(name, words)) };
@@ -48,11 +39,11 @@ impl AnyCommand {
         spec.parse_args(&mut args)
     }
 
-    /// Like [`AnyCommand::parse`], but takes separate arguments and copies them into one buffer.
+    /// Like [`Command::parse`], but takes separate arguments, copies them into one buffer, and uses the default key rule.
     ///
     /// # Errors
     ///
-    /// Fails in the same cases as [`AnyCommand::parse`].
+    /// Fails in the same cases as [`Command::parse`].
     pub fn from_args(words: &[Bytes]) -> Result<Self, ParseError> {
         let mut start = 0;
         let span = |word: &Bytes| {
@@ -61,49 +52,7 @@ impl AnyCommand {
             span
         };
         let spans: Vec<_> = words.iter().map(span).collect();
-        Self::parse(&Request::new(&words.concat().into(), &spans))
-    }
-
-    /// Encodes the request as arguments, command name first. Options with their default value are omitted.
-    pub fn to_args(&self) -> Vec<Bytes> {
-        let mut words = Words::new(self.spec().name);
-        self.encode(&mut words);
-        words.finish()
-    }
-
-    /// Returns the inner [`Command`] if this is the `Base` variant.
-    pub fn as_base(&self) -> Option<&Command> {
-        if let Self::Base(command) = self { Some(command) } else { None }
-    }
-
-    fn into_base(self) -> Result<Command, ParseError> {
-        if let Self::Base(command) = self { Ok(command) } else { Err(ParseError::Syntax) }
-    }
-}
-
-impl From<Command> for AnyCommand {
-    fn from(command: Command) -> Self {
-        Self::Base(command)
-    }
-}
-
-impl Command {
-    /// Like [`AnyCommand::parse`], but accepts only the requests that `Command` can express.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request is invalid. Returns [`ParseError::Syntax`] if only [`AnyCommand`] can express it.
-    pub fn parse(request: &Request<'_>) -> Result<Self, ParseError> {
-        AnyCommand::parse(request)?.into_base()
-    }
-
-    /// Like [`AnyCommand::from_args`], but accepts only the requests that `Command` can express.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`Command::parse`].
-    pub fn from_args(words: &[Bytes]) -> Result<Self, ParseError> {
-        AnyCommand::from_args(words)?.into_base()
+        Self::parse(&Request::new(&words.concat().into(), &spans), KeyRule::default())
     }
 
     /// Encodes the request as arguments, command name first. Options with their default value are omitted.
@@ -114,11 +63,7 @@ impl Command {
     }
 }
 
-fn parse_subcommand(
-    spec: &Spec,
-    word: &[u8],
-    args: &mut Args<'_>,
-) -> Result<AnyCommand, ParseError> {
+fn parse_subcommand(spec: &Spec, word: &[u8], args: &mut Args<'_>) -> Result<Command, ParseError> {
     let Some(found) = spec.subcommand(Upper::of(word).as_bytes()) else {
         let subcommand = Quoted::new(word);
         return Err(ParseError::UnknownSubcommand { command: spec.name, subcommand });

@@ -1,7 +1,7 @@
 //! The table entry of a command: its arity, flags, documentation and parser.
 
 use crate::args::Args;
-use crate::command::table::{AnyCommand, Command};
+use crate::command::table::Command;
 use crate::parse_error::ParseError;
 
 /// The definition of a command or subcommand: its name, arity, flags, documentation and parser.
@@ -27,14 +27,9 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     /// Extra ACL categories, in addition to those derived from `flags` and `group`.
     pub(crate) also_in: &'static [&'static str],
-    /// The parser for the arguments after the command name. It is used when `parse_any` is `None`, that is, when
-    /// [`Command`] can represent every form of the command.
-    pub(crate) parse: Parser<Command>,
-    /// The parser to use instead of `parse`, if the command has forms that only `AnyCommand` can represent.
-    pub(crate) parse_any: Option<Parser<AnyCommand>>,
+    /// The parser for the arguments after the name.
+    pub(crate) parse: fn(&mut Args<'_>) -> Result<Command, ParseError>,
 }
-
-type Parser<T> = fn(&mut Args<'_>) -> Result<T, ParseError>;
 
 /// The default `Spec` field values, which command table entries inherit with `..BASE`. It is not a command itself.
 pub(crate) const BASE: Spec = Spec {
@@ -49,7 +44,6 @@ pub(crate) const BASE: Spec = Spec {
     subcommands: &[],
     also_in: &[],
     parse: |args| Err(args.wrong_arity()),
-    parse_any: None,
 };
 
 pub(crate) const HELP: Spec =
@@ -139,11 +133,13 @@ impl Spec {
         find_spec(self.subcommands, name)
     }
 
-    pub(crate) fn parse_args(&self, args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
-        let command = match self.parse_any {
-            Some(parse) => parse(args),
-            None => (self.parse)(args).map(AnyCommand::Base),
-        };
+    /// Returns whether `word` is a keyword of the command or subcommand itself.
+    pub(crate) fn has_keyword(&self, word: &str) -> bool {
+        self.arguments.iter().any(|it| it.has_keyword(word))
+    }
+
+    pub(crate) fn parse_args(&self, args: &mut Args<'_>) -> Result<Command, ParseError> {
+        let command = (self.parse)(args);
         // No command ignores further arguments.
         if args.is_empty() || command.is_err() { command } else { Err(args.wrong_arity()) }
     }
@@ -207,5 +203,11 @@ impl Argument {
 
     pub(crate) const fn with_token(self, token: &'static str) -> Self {
         Self { token: Some(token), ..self }
+    }
+
+    fn has_keyword(&self, word: &str) -> bool {
+        self.token == Some(word)
+            || matches!(self.kind, ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts)
+                if parts.iter().any(|it| it.has_keyword(word)))
     }
 }

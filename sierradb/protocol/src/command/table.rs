@@ -1,6 +1,6 @@
 //! The list of all commands, and the lookup of a command by name.
 //!
-//! The `commands!` macro generates [`Command`], [`AnyCommand`] and [`COMMANDS`] from one list. The replies of `COMMAND` and
+//! The `commands!` macro generates [`Command`] and [`COMMANDS`] from one list. The replies of `COMMAND` and
 //! the page `commands.md` are generated from [`COMMANDS`]. [`find`] runs for every request, so it uses a perfect hash of the
 //! name that is computed at compile time.
 //!
@@ -8,35 +8,31 @@
 //!
 //! - Commands and their subcommands are sorted by name.
 //! - A name has at most 16 bytes, and no two commands share their first eight letters, which are the input of the hash.
-//! - [`Command`] is public and exhaustive, so neither it nor any type in it may change. A new command, or new arguments of an
-//!   existing one, become a variant of [`AnyCommand`].
 
 use bytes::Bytes;
 
 use crate::command::acl::{self, Acl};
-use crate::command::acl_tools::{AclDryRun, AclGenPass, AclShare};
 use crate::command::auth::{self, Auth};
-use crate::command::client::{self, ClientCommand, ClientOrdered};
+use crate::command::client::{self, ClientCommand};
 use crate::command::command_query::{self, CommandQuery};
 use crate::command::config::{self, ConfigQuery};
 use crate::command::eack::{self, EAck};
-use crate::command::eall::{self, EAll, EAllFiltered, EAllOrdered};
+use crate::command::eall::{self, EAll};
 use crate::command::eappend::{self, EAppend};
-use crate::command::ebackup::{self, EBackup, EBackupCut, EBackupDone, EBackupForget};
+use crate::command::ebackup::{self, EBackup};
 use crate::command::ecluster::{self, ECluster};
 use crate::command::eerase::{self, EErase};
 use crate::command::eerasure::{self, EErasure};
-use crate::command::eget::{self, EGet, EGetPositioned};
+use crate::command::eget::{self, EGet};
 use crate::command::egroup::{self, EGroup};
 use crate::command::emappend::{self, EMAppend};
 use crate::command::epscan::{self, EPScan};
 use crate::command::epseek::{self, EPSeek};
 use crate::command::epseq::{self, EPSeq};
-use crate::command::epsub::{self, EPSub, EPSubFiltered};
+use crate::command::epsub::{self, EPSub};
 use crate::command::eread::{self, ERead};
-use crate::command::eread_filtered::EReadFiltered;
 use crate::command::eretain::{self, ERetain};
-use crate::command::escan::{self, EScan, EScanFields};
+use crate::command::escan::{self, EScan};
 use crate::command::eseek::{self, ESeek};
 use crate::command::esinfo::{self, ESInfo};
 use crate::command::estreams::{self, EStreams};
@@ -46,7 +42,7 @@ use crate::command::etrim::{self, ETrim};
 use crate::command::eunsub::{self, EUnsub};
 use crate::command::ewrite::{self, EWrite};
 use crate::command::ewritten::{self, EWritten};
-use crate::command::hello::{self, CheckedHello, Hello, LayoutHello};
+use crate::command::hello::{self, Hello};
 use crate::command::latency::{self, Latency};
 use crate::command::memory::{self, Memory};
 use crate::command::pubsub::{self, Channel, PubSub};
@@ -57,32 +53,13 @@ use crate::command::transaction;
 use crate::command::words::{Encode, Words};
 use crate::keyword::{CASE_BITS, PackedKeyword, pack_word};
 
-/// Generates the request enums and the command table from one list, which has a row for each command, sorted by name.
-///
-/// | row | meaning |
-/// |---|---|
-/// | `Name(Type) = SPEC;` | a variant of [`Command`]. That enum is frozen, so no such row may be added |
-/// | `Name(Type) = SPEC, added { Other(Type), };` | a variant of `Command`, plus newer forms of the command as variants of [`AnyCommand`] |
-/// | `= SPEC, added { Name(Type), };` | a newer command, which exists only in `AnyCommand` |
+/// Generates [`Command`] and the command table from one list, which has a row for each command, sorted by name.
 macro_rules! commands {
-    ($(
-        $($(#[$doc:meta])* $name:ident $(($content:ty))?)? = $spec:path
-        $(, added { $($(#[$added_doc:meta])* $added:ident($added_content:ty),)+ })?;
-    )*) => {
-        /// A request from the original command set. This enum is frozen for compatibility, and newer requests are
-        /// variants of [`AnyCommand`].
+    ($($(#[$doc:meta])* $name:ident $(($content:ty))? = $spec:path;)*) => {
+        /// A request that the server understands.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Command {
-            $($($(#[$doc])* $name $(($content))?,)?)*
-        }
-
-        /// Any request that the server understands. Later versions add variants.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub enum AnyCommand {
-            /// A request that [`Command`] can express. The parser uses this variant whenever it can.
-            Base(Command),
-            $($($($(#[$added_doc])* $added($added_content),)+)?)*
+            $($(#[$doc])* $name $(($content))?,)*
         }
 
         /// Every command we know, sorted by name.
@@ -92,31 +69,13 @@ macro_rules! commands {
             /// Returns the table entry of this request. For a subcommand, it is the entry of the parent command.
             pub fn spec(&self) -> &'static Spec {
                 match self {
-                    $($(Self::$name { .. } => &$spec,)?)*
+                    $(Self::$name { .. } => &$spec,)*
                 }
             }
 
             /// Encodes the arguments that follow the command name.
             pub(crate) fn encode(&self, words: &mut Words) {
-                $($(commands!(@words self, words, $name $(($content))?);)?)*
-            }
-        }
-
-        impl AnyCommand {
-            /// Returns the `Spec` of this request's command. For a subcommand, it is the `Spec` of the parent command.
-            pub fn spec(&self) -> &'static Spec {
-                match self {
-                    Self::Base(command) => command.spec(),
-                    $($($(Self::$added(_))|+ => &$spec,)?)*
-                }
-            }
-
-            /// Encodes the arguments that follow the command name.
-            pub(crate) fn encode(&self, words: &mut Words) {
-                match self {
-                    Self::Base(command) => command.encode(words),
-                    $($($(Self::$added(content) => content.encode(words),)+)?)*
-                }
+                $(commands!(@words self, words, $name $(($content))?);)*
             }
         }
     };
@@ -130,21 +89,11 @@ macro_rules! commands {
 
 commands! {
     /// Manage users and their permissions.
-    Acl(Acl) = acl::SPEC, added {
-        /// Ask whether a user may send a request.
-        AclDryRun(AclDryRun),
-        /// Generate a password.
-        AclGenPass(AclGenPass),
-        /// Apply this node's ACL users to the whole cluster.
-        AclShare(AclShare),
-    };
+    Acl(Acl) = acl::SPEC;
     /// Log in.
     Auth(Auth) = auth::SPEC;
     /// Inspect and manage client connections.
-    Client(ClientCommand) = client::SPEC, added {
-        /// Keep the order of this connection's appends across partitions.
-        ClientOrdered(ClientOrdered),
-    };
+    Client(ClientCommand) = client::SPEC;
     /// Redis `CLUSTER` with its raw arguments. The server rejects it.
     Cluster(Vec<Bytes>) = redis::CLUSTER;
     /// Describe the supported commands.
@@ -158,44 +107,23 @@ commands! {
     /// Acknowledge events of a subscription.
     EAck(EAck) = eack::SPEC;
     /// Read events of all partitions.
-    EAll(EAll) = eall::SPEC, added {
-        /// Read the events of all partitions in a global order.
-        EAllOrdered(EAllOrdered),
-        /// Read the events of all partitions that match a filter, optionally waiting for new events.
-        EAllFiltered(EAllFiltered),
-    };
+    EAll(EAll) = eall::SPEC;
     /// Append one event.
     EAppend(EAppend) = eappend::SPEC;
-    /// Read the data for a backup.
-    EBackup(EBackup) = ebackup::SPEC, added {
-        /// Count the events for a backup without pausing appends.
-        EBackupCut(EBackupCut),
-        /// Report how far a backup has got.
-        EBackupDone(EBackupDone),
-        /// Stop expecting backups.
-        EBackupForget(EBackupForget),
-    };
+    /// Read the data for a backup, and track the last backup.
+    EBackup(EBackup) = ebackup::SPEC;
     /// Return the given message.
     Echo(Bytes) = redis::ECHO;
     /// Inspect and manage the cluster.
     ECluster(ECluster) = ecluster::SPEC;
-    = eerase::SPEC, added {
-        /// Erase the content of events.
-        EErase(EErase),
-    };
-    = eerasure::SPEC, added {
-        /// Find events to erase, or list past erasures.
-        EErasure(EErasure),
-    };
+    /// Erase the content of events.
+    EErase(EErase) = eerase::SPEC;
+    /// Find events to erase, or list past erasures.
+    EErasure(EErasure) = eerasure::SPEC;
     /// Read an event by id.
-    EGet(EGet) = eget::SPEC, added {
-        /// Read an event by id, with its position.
-        EGetPositioned(EGetPositioned),
-    };
-    = egroup::SPEC, added {
-        /// Manage consumer groups and read from them.
-        EGroup(EGroup),
-    };
+    EGet(EGet) = eget::SPEC;
+    /// Manage consumer groups and read from them.
+    EGroup(EGroup) = egroup::SPEC;
     /// Append events to several streams atomically.
     EMAppend(EMAppend) = emappend::SPEC;
     /// Read events of a partition.
@@ -205,25 +133,13 @@ commands! {
     /// Return the sequence of the last event of a partition.
     EPSeq(EPSeq) = epseq::SPEC;
     /// Subscribe to partitions.
-    EPSub(EPSub) = epsub::SPEC, added {
-        /// Subscribe to partitions with a filter.
-        EPSubFiltered(EPSubFiltered),
-    };
-    /// Read events of several streams or partitions, or wait for them.
-    ERead(ERead) = eread::SPEC, added {
-        /// Read the events that match a filter, from partitions or from one partition key, optionally waiting for new
-        /// events.
-        EReadFiltered(EReadFiltered),
-    };
-    = eretain::SPEC, added {
-        /// Manage retention rules.
-        ERetain(ERetain),
-    };
+    EPSub(EPSub) = epsub::SPEC;
+    /// Read events of several streams or partitions or of one partition key, or wait for them.
+    ERead(ERead) = eread::SPEC;
+    /// Manage retention rules.
+    ERetain(ERetain) = eretain::SPEC;
     /// Read events of a stream.
-    EScan(EScan) = escan::SPEC, added {
-        /// Read selected fields of the events of a stream.
-        EScanFields(EScanFields),
-    };
+    EScan(EScan) = escan::SPEC;
     /// Find the first event of a stream at or after a time.
     ESeek(ESeek) = eseek::SPEC;
     /// Describe a stream.
@@ -234,29 +150,18 @@ commands! {
     ESub(ESub) = esub::SPEC;
     /// Return the version of the last event of a stream.
     ESVer(ESVer) = esver::SPEC;
-    = etrim::SPEC, added {
-        /// Remove the oldest events of a stream, or restore trimmed events.
-        ETrim(ETrim),
-    };
+    /// Remove the oldest events of a stream, or restore trimmed events.
+    ETrim(ETrim) = etrim::SPEC;
     /// End a subscription.
     EUnsub(EUnsub) = eunsub::SPEC;
-    = ewrite::SPEC, added {
-        /// Append events with tags, if all conditions hold.
-        EWrite(EWrite),
-    };
-    = ewritten::SPEC, added {
-        /// Find a stored write by its write id.
-        EWritten(EWritten),
-    };
+    /// Append events with tags, if all conditions hold.
+    EWrite(EWrite) = ewrite::SPEC;
+    /// Find a stored write by its write id.
+    EWritten(EWritten) = ewritten::SPEC;
     /// Atomically store the appends queued since `MULTI`.
     Exec = transaction::EXEC;
     /// Choose the protocol, log in, name the connection.
-    Hello(Hello) = hello::SPEC, added {
-        /// `HELLO` with the database id that the client expects the server to have.
-        CheckedHello(CheckedHello),
-        /// `HELLO` that also asks for the facts by which a client routes its requests.
-        LayoutHello(LayoutHello),
-    };
+    Hello(Hello) = hello::SPEC;
     /// Return the named sections of the server's statistics, or the default sections if the list is empty.
     Info(Vec<Bytes>) = redis::INFO;
     /// Report request latencies.
@@ -412,11 +317,11 @@ mod tests {
 
     #[test]
     fn every_documented_example_parses() {
-        use crate::command::test_support::parsed_any;
+        use crate::command::test_support::parsed;
         let mut count = 0;
         for spec in COMMANDS {
             for example in spec.examples {
-                assert_eq!(parsed_any(example).spec().name, spec.name, "{example}");
+                assert_eq!(parsed(example).spec().name, spec.name, "{example}");
                 count += 1;
             }
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use crate::command::{AnyCommand, Command};
+use crate::command::Command;
 use crate::filter::Selector;
 use crate::key::Key;
 use crate::stream_id::StreamId;
@@ -28,10 +28,6 @@ pub(crate) fn words(line: &str) -> Vec<Bytes> {
 
 pub(crate) fn parsed(line: &str) -> Command {
     Command::from_args(&words(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
-}
-
-pub(crate) fn parsed_any(line: &str) -> AnyCommand {
-    AnyCommand::from_args(&words(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
 /// Parses an invalid request, and returns the error's code and message.

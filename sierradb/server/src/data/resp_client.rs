@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{Io, Stream, site};
 use sierradb_net::{Dialect, Encoder, ReplyDecoder, TlsConnector, TlsError, TlsFiles};
-use sierradb_protocol::command::AnyCommand;
 use sierradb_protocol::reply::HelloReply;
 use sierradb_protocol::{Command, ErrorCode, Sink, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -147,11 +146,6 @@ impl RespClient {
 
     /// Buffers a request, which the next call to `next_reply` sends.
     pub(crate) fn queue(&mut self, command: &Command) {
-        self.queue_words(command.to_args());
-    }
-
-    /// Like [`RespClient::queue`], but also accepts the newer commands that only `AnyCommand` can represent.
-    pub(crate) fn queue_any(&mut self, command: &AnyCommand) {
         self.queue_words(command.to_args());
     }
 

@@ -1,4 +1,4 @@
-//! `ReadPlan`, the common representation of all variants of `EREAD` and `EALL`.
+//! `ReadPlan`, the common representation of `EREAD` and `EALL`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use sierradb::backup::Fork;
 use sierradb_io::{Io, Mono, Shutdown, site};
 use sierradb_net::{Dialect, OutputBudget};
-use sierradb_protocol::Cursor;
-use sierradb_protocol::command::{AllStart, ReadSources};
+use sierradb_protocol::command::{AllStart, FollowFrom, StreamSource};
+use sierradb_protocol::{Cursor, PartitionSelector, PartitionSet, StreamId};
 use uuid::Uuid;
 
 use crate::base::filter_budget::BudgetedSearch;
@@ -49,7 +49,14 @@ pub(crate) struct ReadPlan {
 
 /// The start positions of a read. The variant also determines the reply format.
 pub(crate) enum ReadStart {
-    Sources(ReadSources),
+    Streams {
+        sources: Vec<StreamSource>,
+        from: FollowFrom<StreamId>,
+    },
+    Partitions {
+        partitions: PartitionSet,
+        from: FollowFrom<PartitionSelector>,
+    },
     Key {
         key: Uuid,
         from: Option<u64>,

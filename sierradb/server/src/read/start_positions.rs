@@ -3,23 +3,24 @@
 
 use sierradb::{ReadError, Source, Sources, Subject};
 use sierradb_io::{Io, mutant};
-use sierradb_protocol::command::{EPSub, ESub};
+use sierradb_protocol::command::{FollowFrom, StreamSource};
 use sierradb_protocol::limits::POSITION_MAX;
-use sierradb_protocol::{PartitionId, Refusal};
+use sierradb_protocol::{PartitionId, PartitionSelector, PartitionSet, Refusal, StreamId};
 use uuid::Uuid;
 
 use super::concurrent::run_lookups;
 use crate::base::errors;
 use crate::data::store::Store;
 
-/// Resolves the sources of an `ESUB`. A stream without a start position starts after its current last event.
+/// Resolves a list of streams. A stream without a start position starts after its current last event.
 pub(crate) async fn resolve_streams(
     io: &Io,
     database: &Store,
-    command: &ESub,
+    sources: &[StreamSource],
+    from: &FollowFrom<StreamId>,
 ) -> Result<Sources, Refusal> {
-    let mut starts = Vec::with_capacity(command.sources.len());
-    for (source, start) in command.starts() {
+    let mut starts = Vec::with_capacity(sources.len());
+    for (source, start) in from.stream_starts(sources) {
         let default = || database.key_rule().key_of(source.stream_id.as_bytes());
         let partition = database.partition_of_key(source.partition_key.unwrap_or_else(default));
         let start = match start {
@@ -32,13 +33,14 @@ pub(crate) async fn resolve_streams(
     resolve(database, starts).await
 }
 
-/// Resolves the sources of an `EPSUB`. A partition without a start position starts at its current watermark.
+/// Resolves a set of partitions. A partition without a start position starts at its current watermark.
 pub(crate) async fn resolve_partitions(
     database: &Store,
-    command: &EPSub,
+    partitions: &PartitionSet,
+    from: &FollowFrom<PartitionSelector>,
 ) -> Result<Sources, Refusal> {
     let mut starts = Vec::new();
-    for (partition, start) in command.starts(database.partition_count())? {
+    for (partition, start) in from.partition_starts(partitions, database.partition_count())? {
         starts.push((partition, Subject::Partition, start));
     }
     resolve(database, starts).await

@@ -15,7 +15,6 @@ use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use sierradb::{EventRecord, Source, Sources, Subject};
 use sierradb_io::mutant;
-use sierradb_protocol::command::ReadSources;
 use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 
@@ -42,11 +41,11 @@ pub(crate) async fn run(
 ) -> Result<BytesMut, Refusal> {
     let ReadContext { io, database, .. } = &**reader;
     let sources = match &plan.start {
-        ReadStart::Sources(ReadSources::Streams(it)) => {
-            start_positions::resolve_streams(io, database, it).await?
+        ReadStart::Streams { sources, from } => {
+            start_positions::resolve_streams(io, database, sources, from).await?
         }
-        ReadStart::Sources(ReadSources::Partitions(it)) => {
-            start_positions::resolve_partitions(database, it).await?
+        ReadStart::Partitions { partitions, from } => {
+            start_positions::resolve_partitions(database, partitions, from).await?
         }
         ReadStart::Key { key, from } => start_positions::resolve_key(database, *key, *from).await?,
         ReadStart::Cursor { start: Some(start), is_ordered: true, .. } => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sierradb_protocol::command::{AppendEvent, EWrite, WriteEvent};
-use sierradb_protocol::{AnyCommand, Command, Key};
+use sierradb_protocol::{Command, Key};
 use uuid::Uuid;
 
 use super::ReplayChecker;
@@ -20,16 +20,14 @@ use crate::violation::{CheckResult, Violation, require};
 
 /// Returns the appends among the requests of a transaction as one write, or `None` if there are none.
 pub(in crate::bundle) fn merge_appends<'a>(
-    commands: impl Iterator<Item = &'a AnyCommand>,
+    commands: impl Iterator<Item = &'a Command>,
 ) -> Option<EWrite> {
     let (mut key, mut events) = (None, Vec::new());
     for command in commands {
         let (own, added) = match command {
-            AnyCommand::EWrite(write) => return Some(write.clone()),
-            AnyCommand::Base(Command::EAppend(it)) => {
-                (it.partition_key, std::slice::from_ref(&it.event))
-            }
-            AnyCommand::Base(Command::EMAppend(it)) => (Some(it.partition_key), &*it.events),
+            Command::EWrite(write) => return Some(write.clone()),
+            Command::EAppend(it) => (it.partition_key, std::slice::from_ref(&it.event)),
+            Command::EMAppend(it) => (Some(it.partition_key), &*it.events),
             _ => continue,
         };
         key = key.or(own);

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{EAll, EPSub, ESub, FilteredSources, ReadSources};
+use sierradb_protocol::command::{EAll, FollowFrom, ReadSources, StreamSource};
 use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedBatch, TaggedEvent};
-use sierradb_protocol::{AnyCommand, Command, Filter, PartitionSelector, Range, Value};
+use sierradb_protocol::{Command, Filter, PartitionSelector, Range, StreamId, Value};
 use uuid::Uuid;
 
 use super::ReplayChecker;
@@ -22,55 +22,48 @@ impl ReplayChecker {
         self.disk_log.append_times().time_of(event.id)
     }
 
-    pub(super) fn check_read(&self, command: &AnyCommand, reply: &Value) -> Option<CheckResult> {
+    pub(super) fn check_read(&self, command: &Command, reply: &Value) -> Option<CheckResult> {
         let wanted = |filter: &Filter| ReadFilter { filter: filter.clone(), key: None };
         let resolved = |it: PartitionSelector| it.resolve(self.partitions).ok().map(|it| it.get());
-        let starts = |it: &EPSub| {
-            let starts = it.starts(self.partitions).ok()?.into_iter();
-            Some(starts.map(|(partition, start)| (partition.get(), start)).collect::<Vec<_>>())
-        };
         Some(match command {
-            AnyCommand::Base(Command::EGet(it)) => self.check_get(it.event_id, reply),
-            AnyCommand::Base(Command::EScan(it)) => {
+            Command::EGet(it) => self.check_get(it.event_id, reply),
+            // Rows have too few fields to be compared with the log.
+            Command::EScan(it) if it.fields.is_some() => return None,
+            Command::EScan(it) => {
                 let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
                 let stream = it.stream_id.to_bytes();
                 let source = self.read_checker(partition, Some(&stream));
                 self.check_scan(source, it.range, it.is_reversed, reply)
             }
-            AnyCommand::Base(Command::EPScan(it)) => {
+            Command::EPScan(it) => {
                 let source = self.read_checker(resolved(it.partition)?, None);
                 self.check_scan(source, it.range, it.is_reversed, reply)
             }
-            AnyCommand::Base(Command::ESVer(it)) => {
+            Command::ESVer(it) => {
                 let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
                 let stream = it.stream_id.to_bytes();
                 check_last_position(self.read_checker(partition, Some(&stream)), reply)
             }
-            AnyCommand::Base(Command::EPSeq(it)) => {
+            Command::EPSeq(it) => {
                 check_last_position(self.read_checker(resolved(it.partition)?, None), reply)
             }
-            AnyCommand::Base(Command::EAll(all)) => {
-                self.check_eall(all, &ReadFilter::default(), reply)
-            }
-            AnyCommand::EAllOrdered(it) => self.check_eall(&it.all, &ReadFilter::default(), reply),
-            AnyCommand::EGetPositioned(it) => self.check_get(it.get.event_id, reply),
             // The checks of pages need the sequences at which a forward read began.
-            AnyCommand::EAllFiltered(it) if it.start.is_some() || it.is_reversed => return None,
-            AnyCommand::EReadFiltered(it) if it.is_reversed => return None,
-            AnyCommand::EAllFiltered(it) => self.check_eall(&it.all, &wanted(&it.filter), reply),
-            AnyCommand::Base(Command::ERead(it)) => match &it.sources {
+            Command::EAll(it) if it.start.is_some() || it.is_reversed => return None,
+            Command::ERead(it) if it.is_reversed => return None,
+            Command::EAll(it) => self.check_eall(it, &wanted(&it.filter), reply),
+            Command::ERead(read) => match &read.sources {
                 // The reply identifies a stream only by its id.
-                ReadSources::Streams(streams) if has_duplicate_id(streams) => return None,
-                ReadSources::Streams(streams) => self.check_stream_read(streams, reply),
-                ReadSources::Partitions(it) => {
-                    self.check_partition_read(&starts(it)?, &ReadFilter::default(), reply)
+                ReadSources::Streams { sources, .. } if has_duplicate_id(sources) => return None,
+                ReadSources::Streams { sources, from } => {
+                    self.check_stream_read(sources, from, reply)
                 }
-            },
-            AnyCommand::EReadFiltered(read) => match &read.sources {
-                FilteredSources::Partitions(it) => {
-                    self.check_partition_read(&starts(it)?, &wanted(&read.filter), reply)
+                ReadSources::Partitions { partitions, from } => {
+                    let starts = from.partition_starts(partitions, self.partitions).ok()?;
+                    let starts: Vec<_> =
+                        starts.into_iter().map(|(id, at)| (id.get(), at)).collect();
+                    self.check_partition_read(&starts, &wanted(&read.filter), reply)
                 }
-                FilteredSources::Key { key, from } => {
+                ReadSources::Key { key, from } => {
                     let key = self.key_rule.resolve(key).uuid();
                     let wanted = ReadFilter { key: Some(key.as_u128()), ..wanted(&read.filter) };
                     self.check_partition_read(&[(self.partition_of(key), *from)], &wanted, reply)
@@ -170,10 +163,15 @@ impl ReplayChecker {
         self.check_page(starts.iter().map(span), wanted, &found.events)
     }
 
-    fn check_stream_read(&self, streams: &ESub, reply: &Value) -> CheckResult {
+    fn check_stream_read(
+        &self,
+        sources: &[StreamSource],
+        from: &FollowFrom<StreamId>,
+        reply: &Value,
+    ) -> CheckResult {
         let found = FoundEvents::read(reply).map_err(parse_violation(reply))?;
         let events = self.check_events(&found.events, &ReadFilter::default())?;
-        for ((it, start), (_, next)) in streams.starts().zip(&found.next) {
+        for ((it, start), (_, next)) in from.stream_starts(sources).zip(&found.next) {
             let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
             let stream = it.stream_id.to_bytes();
             let source = self.read_checker(partition, Some(&stream));
@@ -219,9 +217,9 @@ impl ReplayChecker {
     }
 }
 
-fn has_duplicate_id(streams: &ESub) -> bool {
+fn has_duplicate_id(sources: &[StreamSource]) -> bool {
     let mut ids = BTreeSet::new();
-    !streams.sources.iter().all(|it| ids.insert(&it.stream_id))
+    !sources.iter().all(|it| ids.insert(&it.stream_id))
 }
 
 fn source_len(source: ReadChecker<'_>) -> u64 {

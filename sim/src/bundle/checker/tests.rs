@@ -19,7 +19,7 @@ fn violations(script: &str) -> Vec<String> {
             (host.boot(), ReplayChecker::new(host, &config.database, KeyRule::WholeName));
         let _server = Server::start(io.clone(), config).await.unwrap();
         let (mut connection, mut found) = (Connection::open(&io).await.unwrap(), Vec::new());
-        let parse = |line| AnyCommand::from_args(&split_args(line)).unwrap();
+        let parse = |line| Command::from_args(&split_args(line)).unwrap();
         for line in ["EWRITE * EVENT s E TAG t EVENT s E"].into_iter().chain(script.split("; ")) {
             let (shown, sent) = line.split_once(" => ").unwrap_or((line, line));
             judge.before_request().await.unwrap();

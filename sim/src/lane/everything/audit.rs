@@ -242,7 +242,7 @@ impl<'a> AuditClient<'a> {
     async fn check_lookups(&mut self) -> CheckResult {
         let ids = self.ctx.world.ledger.borrow().ids().to_vec();
         for ids in ids.chunks(PIPELINED_LOOKUPS) {
-            let get = |id: &u128| Command::EGet(EGet { event_id: Uuid::from_u128(*id) });
+            let get = |id: &u128| Command::EGet(EGet::new(Uuid::from_u128(*id)));
             let commands: Vec<_> = ids.iter().map(get).collect();
             self.send(&commands).await?;
             for id in ids.iter().copied() {
@@ -288,7 +288,7 @@ impl<'a> AuditClient<'a> {
         loop {
             let range = Range { start: RangeStart::At(start), end: RangeEnd::Last };
             let count = Some(SCAN_COUNT);
-            let command = EPScan { partition: selector, range, is_reversed: false, count };
+            let command = EPScan { range, count, ..EPScan::new(selector) };
             let value = self.request(Command::EPScan(command)).await?;
             let scan = scan_to_end(&what, partition, start, floor);
             if let Value::Error { .. } = value {
@@ -323,8 +323,7 @@ impl<'a> AuditClient<'a> {
         loop {
             let range = Range { start: RangeStart::At(start), end: RangeEnd::Last };
             let (stream_id, count) = (stream_id.clone(), Some(SCAN_COUNT));
-            let is_reversed = false;
-            let command = EScan { stream_id, range, is_reversed, partition_key, count };
+            let command = EScan { range, partition_key, count, ..EScan::new(stream_id) };
             let value = self.request(Command::EScan(command)).await?;
             let scan = scan_to_end(&what, partition, start, floor);
             if let Value::Error { .. } = value {

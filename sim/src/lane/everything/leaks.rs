@@ -1,7 +1,7 @@
 //! Checks that a server holds no memory for idle or disconnected clients.
 
 use sierradb_protocol::command::{
-    ClientCommand, ClientList, Command, EPSub, EUnsub, FollowFrom, Hello, PushKind, RespVersion,
+    ClientCommand, ClientList, Command, EPSub, EUnsub, FollowFrom, Hello, RespVersion,
 };
 use sierradb_protocol::reply::Frame;
 use sierradb_protocol::{PartitionSet, Value};
@@ -57,8 +57,7 @@ async fn connect_subscriber(ctx: &RunContext) -> CheckResult<AuditClient<'_>> {
     let mut client = AuditClient::connect(ctx).await?;
     let hello = Hello { version: Some(RespVersion::V3), ..Hello::default() };
     client.request(Command::Hello(hello)).await?;
-    let (partitions, from) = (PartitionSet::All, FollowFrom::At(0));
-    let command = EPSub { partitions, from, window: None, push: PushKind::default() };
+    let command = EPSub::new(PartitionSet::All, FollowFrom::At(0));
     client.send(&[Command::EPSub(command)]).await?;
     Ok(client)
 }

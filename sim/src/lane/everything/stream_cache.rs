@@ -50,7 +50,13 @@ pub(super) async fn check(ctx: &RunContext, logged: &LoggedEvents) -> CheckResul
             let scan = |is_reversed| {
                 let range = Range { start: RangeStart::At(0), end: RangeEnd::Last };
                 let (stream_id, count) = (stream_id.clone(), Some(COUNT));
-                Command::EScan(EScan { stream_id, range, is_reversed, partition_key: key, count })
+                Command::EScan(EScan {
+                    range,
+                    is_reversed,
+                    partition_key: key,
+                    count,
+                    ..EScan::new(stream_id)
+                })
             };
             let directions = [false, false, true];
             reader.send(&directions.map(scan)).await?;

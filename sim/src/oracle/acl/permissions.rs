@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AnyCommand, Command, EErase, EGroup, ESub, Entry, EraseTarget, Memory, Pattern, ReadSources,
+    Acl, Command, EErase, EGroup, Entry, EraseTarget, Memory, Pattern, ReadSources, StreamSource,
     Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
@@ -65,7 +65,7 @@ pub fn command_name(request: &[Bytes]) -> Option<String> {
 /// Returns the permissions that a request requires, in the order in which the server checks them, or `None` if the
 /// request cannot be parsed.
 pub fn required_permissions(request: &[Bytes]) -> Option<Vec<Permission>> {
-    let (command, name) = (AnyCommand::from_args(request).ok()?, command_name(request)?);
+    let (command, name) = (Command::from_args(request).ok()?, command_name(request)?);
     let streams = match NEED_ALL_STREAMS.contains(&name.as_str()) {
         true => vec![Permission::Prefix(Vec::new())],
         false => stream_permissions(&command),
@@ -75,8 +75,8 @@ pub fn required_permissions(request: &[Bytes]) -> Option<Vec<Permission>> {
 
 /// Like [`required_permissions`], for a request of `user`, who needs none to ask about its own permissions.
 pub fn required_permissions_of(user: &str, request: &[Bytes]) -> Option<Vec<Permission>> {
-    match AnyCommand::from_args(request).ok()? {
-        AnyCommand::AclDryRun(it) if it.user == user.as_bytes() => Some(Vec::new()),
+    match Command::from_args(request).ok()? {
+        Command::Acl(Acl::DryRun { user: name, .. }) if name == user.as_bytes() => Some(Vec::new()),
         _ => required_permissions(request),
     }
 }
@@ -88,39 +88,28 @@ pub fn group_permission(request: &[Bytes]) -> Option<Permission> {
     command_name(request)?.starts_with("egroup|").then(|| Permission::Prefix(prefix.to_vec()))
 }
 
-fn stream_permissions(command: &AnyCommand) -> Vec<Permission> {
+fn stream_permissions(command: &Command) -> Vec<Permission> {
     let read = |id: &StreamId| Permission::Stream(Access::Read, id.as_bytes().to_vec());
     let append = |id: &StreamId| Permission::Stream(Access::Append, id.as_bytes().to_vec());
-    let read_each = |it: &ESub| it.sources.iter().map(|source| read(&source.stream_id)).collect();
-    let command = match command {
-        AnyCommand::Base(command) => command,
-        AnyCommand::EScanFields(it) => return vec![read(&it.scan.stream_id)],
-        AnyCommand::EAllOrdered(_) => return filter_permissions(&Filter::default()),
-        AnyCommand::EAllFiltered(it) => return filter_permissions(&it.filter),
-        AnyCommand::EReadFiltered(it) => return filter_permissions(&it.filter),
-        AnyCommand::EPSubFiltered(it) => return filter_permissions(&it.filter),
-        AnyCommand::EGroup(EGroup::Create(it)) => return filter_permissions(&it.filter),
-        AnyCommand::EGroup(EGroup::Seek(it)) => {
-            let is_replaced = it.clears_filter || !it.filter.alternatives.is_empty();
-            return if is_replaced { filter_permissions(&it.filter) } else { Default::default() };
-        }
-        AnyCommand::EGroup(EGroup::Read(_)) => {
-            return vec![Permission::Command("eread".to_owned())];
-        }
-        AnyCommand::EErase(EErase { target: EraseTarget::Stream(id), .. }) => {
-            return vec![append(id)];
-        }
-        AnyCommand::ETrim(it) => return vec![append(&it.stream_id)],
-        AnyCommand::ERetain(it) => {
-            return Vec::from_iter(it.prefix().map(|it| Permission::Rule(it.into())));
-        }
-        AnyCommand::EWrite(it) => {
-            let appends = it.events.iter().map(|it| append(&it.event.stream_id));
-            return appends.chain(it.conditions.iter().flat_map(condition_permissions)).collect();
-        }
-        _ => return Vec::new(),
-    };
+    let read_each = |it: &[StreamSource]| it.iter().map(|source| read(&source.stream_id)).collect();
     match command {
+        Command::EGroup(EGroup::Create(it)) => filter_permissions(&it.filter),
+        Command::EGroup(EGroup::Seek(it)) => {
+            let is_replaced = it.clears_filter || !it.filter.alternatives.is_empty();
+            if is_replaced { filter_permissions(&it.filter) } else { Default::default() }
+        }
+        Command::EGroup(EGroup::Read(_)) => {
+            vec![Permission::Command("eread".to_owned())]
+        }
+        Command::EErase(EErase { target: EraseTarget::Stream(id), .. }) => {
+            vec![append(id)]
+        }
+        Command::ETrim(it) => vec![append(&it.stream_id)],
+        Command::ERetain(it) => Vec::from_iter(it.prefix().map(|it| Permission::Rule(it.into()))),
+        Command::EWrite(it) => {
+            let appends = it.events.iter().map(|it| append(&it.event.stream_id));
+            appends.chain(it.conditions.iter().flat_map(condition_permissions)).collect()
+        }
         Command::EAppend(it) => vec![append(&it.event.stream_id)],
         Command::EMAppend(it) => it.events.iter().map(|event| append(&event.stream_id)).collect(),
         Command::EScan(it) => vec![read(&it.stream_id)],
@@ -128,11 +117,14 @@ fn stream_permissions(command: &AnyCommand) -> Vec<Permission> {
         Command::ESInfo(it) => vec![read(&it.stream_id)],
         Command::ESeek(it) => vec![read(&it.stream_id)],
         Command::Memory(Memory::Usage { stream_id, .. }) => vec![read(stream_id)],
-        Command::ESub(it) => read_each(it),
-        Command::EAll(_) | Command::EPSub(_) => filter_permissions(&Filter::default()),
+        Command::ESub(it) => read_each(&it.sources),
+        Command::EAll(it) => filter_permissions(&it.filter),
+        Command::EPSub(it) => filter_permissions(&it.filter),
         Command::ERead(it) => match &it.sources {
-            ReadSources::Streams(streams) => read_each(streams),
-            ReadSources::Partitions(_) => vec![Permission::Prefix(Vec::new())],
+            ReadSources::Streams { sources, .. } => read_each(sources),
+            ReadSources::Partitions { .. } | ReadSources::Key { .. } => {
+                filter_permissions(&it.filter)
+            }
         },
         Command::EStreams(it) => {
             vec![Permission::Prefix(it.prefix.as_deref().unwrap_or_default().into())]

@@ -62,7 +62,6 @@ impl GroupModel {
                 (disk_log.append_times().time_of(it.id), it.partition, it.sequence)
                     <= (Some(at.time_ns), at.partition.get(), at.sequence)
             }
-            other => unreachable!("the model does not know {other:?}"),
         };
         let start_of = |it| disk_log.events_from(it, 0).take_while(is_before).count() as u64;
         (0..partitions).map(start_of).collect()

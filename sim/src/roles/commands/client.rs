@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::command::Command;
 use sierradb_protocol::{ParseError, Value};
 use sierradb_server::limits::DRAIN_TIMEOUT;
 
@@ -34,7 +34,7 @@ const TIMEOUT_MS: (u64, u64) = (3_000, 15_000);
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) request: Vec<Bytes>,
-    pub(super) command: Result<AnyCommand, ParseError>,
+    pub(super) command: Result<Command, ParseError>,
     pub(super) sent_ms: u64,
     pub(super) floors: PartitionEnds,
     /// For each bucket, the number of erasure and trim records that the reply must reflect.
@@ -154,7 +154,7 @@ impl<'a> Client<'a> {
         command_table::record_coverage(&mut ctx.sent.borrow_mut(), &request);
         ctx.count("drawn-requests");
         encoding::write(rng, &request, &mut self.output);
-        let command = AnyCommand::from_args(&request);
+        let command = Command::from_args(&request);
         let user = self.session.user.as_ref().filter(|_| command.is_ok());
         let pending = PendingRequest {
             acl_check: user.map(|user| ctx.acl.begin_request(ctx, machine, user, &request)),

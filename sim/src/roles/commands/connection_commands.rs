@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    ClientCommand, Command, EBackupDone, Hello, LibraryAttribute, ModuleQuery, RespVersion,
+    ClientCommand, Command, Hello, LibraryAttribute, ModuleQuery, RespVersion,
 };
 use sierradb_protocol::{ErrorCode, Refusal, Value};
 use uuid::Uuid;
@@ -28,7 +28,7 @@ impl Client<'_> {
             Command::Ping(message) => message.as_ref().map_or(simple_string("PONG"), bulk),
             Command::Echo(message) => bulk(message),
             Command::Time => return check_time(reply),
-            Command::Hello(hello) => return self.check_hello(hello, None, false, reply),
+            Command::Hello(hello) => return self.check_hello(hello, reply),
             Command::Client(command) => return self.check_client(pending, command, reply),
             Command::Auth(auth) if auth.user.is_none() => {
                 return reply.require_refusal(&Refusal::NoPasswordConfigured);
@@ -60,14 +60,8 @@ impl Client<'_> {
         Ok(())
     }
 
-    pub(super) fn check_hello(
-        &mut self,
-        hello: &Hello,
-        expected: Option<Uuid>,
-        with_layout: bool,
-        reply: Reply<'_>,
-    ) -> CheckResult {
-        if let (Some(expected), Some(found)) = (expected, self.args.database_id)
+    fn check_hello(&mut self, hello: &Hello, reply: Reply<'_>) -> CheckResult {
+        if let (Some(expected), Some(found)) = (hello.database_id, self.args.database_id)
             && expected != found
         {
             self.session.is_closing = true;
@@ -97,7 +91,7 @@ impl Client<'_> {
             ("database_id", bulk(database_id.to_string())),
         ];
         let prefixes = self.check_prefixes(reply)?.map(|it| ("read_prefixes", it.clone()));
-        let layout = with_layout.then(|| self.expected_layout(reply)).into_iter().flatten();
+        let layout = hello.with_layout.then(|| self.expected_layout(reply)).into_iter().flatten();
         let fields =
             fields.into_iter().chain(layout).chain(prefixes).map(|(key, it)| (bulk(key), it));
         Reply { dialect, ..reply }.require("hello", Value::Map(fields.collect()))
@@ -183,15 +177,12 @@ impl Client<'_> {
         ensure(has_all, "client", || format!("expected {expected}, got {line}"))
     }
 
-    pub(super) fn check_backup_report(
-        &self,
-        report: &EBackupDone,
-        reply: Reply<'_>,
-    ) -> CheckResult {
+    pub(super) fn check_backup_report(&self, database: Uuid, reply: Reply<'_>) -> CheckResult {
         match self.args.database_id {
-            Some(found) if found == report.database => reply.require("done", simple_string("OK")),
-            Some(found) => reply
-                .require_refusal(&Refusal::WrongDatabaseId { expected: report.database, found }),
+            Some(found) if found == database => reply.require("done", simple_string("OK")),
+            Some(found) => {
+                reply.require_refusal(&Refusal::WrongDatabaseId { expected: database, found })
+            }
             // Until a reply to `HELLO` has named the database, only wrong ids are sent.
             None => ensure(
                 matches!(reply.value, Value::Error { code: ErrorCode::InvalidArg, .. }),

@@ -1,11 +1,11 @@
 //! Checks replies to `EREAD` and `EALL` with a filter. A filtered page may stop at any position, provided that it sets
 //! `has_more`.
 
-use sierradb_protocol::command::{EAllFiltered, EReadFiltered, FilteredSources};
-use sierradb_protocol::{Cursor, PartitionId, Value};
+use sierradb_protocol::command::{EAll, ERead};
+use sierradb_protocol::{Cursor, Value};
 
 use super::client::{Client, PendingRequest};
-use super::log::{self, LogBounds, Source, StartPositions, data_bytes};
+use super::log::{LogBounds, StartPositions, data_bytes};
 use super::replies::{Reply, ensure};
 use crate::history::SeenEvent;
 use crate::oracle::filter::{ReadFilter, SequenceSpan};
@@ -24,29 +24,20 @@ impl Client<'_> {
     pub(super) fn check_search(
         &self,
         pending: &PendingRequest,
-        command: &EReadFiltered,
+        command: &ERead,
+        starts: &StartPositions,
+        key: Option<u128>,
         reply: Reply<'_>,
     ) -> CheckResult {
-        let (starts, key) = match &command.sources {
-            FilteredSources::Key { key, from } => {
-                let partition = PartitionId::of_key(key.uuid(), self.world.partitions).get();
-                let start = (Source::partition(partition), from.map(log::clamp_position));
-                (vec![start], Some(key.uuid().as_u128()))
-            }
-            FilteredSources::Partitions(it) => match log::partition_starts(self.world, it) {
-                Ok(starts) => (starts, None),
-                Err(error) => return reply.require_refusal(&error.into()),
-            },
-        };
         let (wanted, bounds) =
             (ReadFilter { filter: command.filter.clone(), key }, self.log_bounds(pending)?);
         let (events, field) = reply.check_filtered_events(self.world, &wanted)?;
         let has_more = reply.parse_field("has_more", Value::boolean)?;
-        let (next, ahead) = reply.parse_eread(&starts, field, Some(has_more))?;
-        self.check_ahead(&starts, &ahead, &bounds)?;
+        let (next, ahead) = reply.parse_eread(starts, field, Some(has_more))?;
+        self.check_ahead(starts, &ahead, &bounds)?;
         let (count, trimmed) = (command.count(), reply.trimmed_count());
         let found = FilteredReply { events, next, has_more, count, bytes: command.bytes, trimmed };
-        self.check_filtered_page(&wanted, &starts, &bounds, &found)?;
+        self.check_filtered_page(&wanted, starts, &bounds, &found)?;
         let block_ms = command.block_ms.filter(|_| found.must_wait());
         self.check_waited(pending, block_ms, !ahead.is_empty())
     }
@@ -54,17 +45,17 @@ impl Client<'_> {
     pub(super) fn check_search_all(
         &mut self,
         pending: &PendingRequest,
-        command: &EAllFiltered,
+        command: &EAll,
         reply: Reply<'_>,
     ) -> CheckResult {
         let (wanted, bounds) =
             (ReadFilter { filter: command.filter.clone(), key: None }, self.log_bounds(pending)?);
-        let Some(starts) = self.cursor_starts(&command.all.cursor, &bounds, reply)? else {
+        let Some(starts) = self.cursor_starts(&command.cursor, &bounds, reply)? else {
             return Ok(());
         };
         let (events, field) = reply.check_filtered_events(self.world, &wanted)?;
         let (Cursor { next, .. }, has_more) = self.read_page(reply, |_, _| ("events", field))?;
-        let (count, trimmed) = (command.all.count(), reply.trimmed_count());
+        let (count, trimmed) = (command.count(), reply.trimmed_count());
         let found = FilteredReply { events, next, has_more, count, bytes: command.bytes, trimmed };
         let spans = self.check_filtered_page(&wanted, &starts, &bounds, &found)?;
         if command.is_ordered {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{EPSub, ESub};
+use sierradb_protocol::command::{FollowFrom, StreamSource};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::POSITION_MAX;
-use sierradb_protocol::{NoSuchPartition, PartitionId, StreamId};
+use sierradb_protocol::{NoSuchPartition, PartitionId, PartitionSelector, PartitionSet, StreamId};
 use uuid::Uuid;
 
 use super::to_usize;
@@ -132,8 +132,12 @@ pub(super) fn data_bytes(seen: &SeenEvent) -> u64 {
     parts.iter().fold(FIXED_BYTES + tags, |sum, part| sum + part.len()) as u64
 }
 
-pub(super) fn stream_starts(world: &Oracle, command: &ESub) -> StartPositions {
-    let starts = command.starts().map(|(it, start)| {
+pub(super) fn stream_starts(
+    world: &Oracle,
+    sources: &[StreamSource],
+    from: &FollowFrom<StreamId>,
+) -> StartPositions {
+    let starts = from.stream_starts(sources).map(|(it, start)| {
         (Source::stream(world, &it.stream_id, it.partition_key), start.map(clamp_position))
     });
     starts.collect()
@@ -141,9 +145,10 @@ pub(super) fn stream_starts(world: &Oracle, command: &ESub) -> StartPositions {
 
 pub(super) fn partition_starts(
     world: &Oracle,
-    command: &EPSub,
+    partitions: &PartitionSet,
+    from: &FollowFrom<PartitionSelector>,
 ) -> Result<StartPositions, NoSuchPartition> {
-    let starts = command.starts(world.partitions)?.into_iter();
+    let starts = from.partition_starts(partitions, world.partitions)?.into_iter();
     Ok(starts.map(|(it, start)| (Source::partition(it.get()), start.map(clamp_position))).collect())
 }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
-use sierradb_protocol::{Cursor, CursorFault, ErrorCode, Refusal, Value};
+use sierradb_protocol::{Cursor, CursorFault, ErrorCode, PartitionId, Refusal, Value};
 
 use super::client::{Client, PendingRequest};
 use super::log::{self, LogBounds, Source, StartPositions, data_bytes};
@@ -135,11 +135,25 @@ impl Client<'_> {
         reply: Reply<'_>,
     ) -> CheckResult {
         let starts = match &command.sources {
-            ReadSources::Streams(it) => log::stream_starts(self.world, it),
-            ReadSources::Partitions(it) => match log::partition_starts(self.world, it) {
-                Ok(starts) => starts,
-                Err(error) => return reply.require_refusal(&error.into()),
-            },
+            ReadSources::Streams { sources, from } => log::stream_starts(self.world, sources, from),
+            ReadSources::Partitions { partitions, from } => {
+                match log::partition_starts(self.world, partitions, from) {
+                    Ok(starts) if command.filter.is_empty() => starts,
+                    Ok(starts) => return self.check_search(pending, command, &starts, None, reply),
+                    Err(error) => return reply.require_refusal(&error.into()),
+                }
+            }
+            ReadSources::Key { key, from } => {
+                let partition = PartitionId::of_key(key.uuid(), self.world.partitions).get();
+                let starts = vec![(Source::partition(partition), from.map(log::clamp_position))];
+                return self.check_search(
+                    pending,
+                    command,
+                    &starts,
+                    Some(key.uuid().as_u128()),
+                    reply,
+                );
+            }
         };
         let ((events, field), bounds) =
             (reply.check_events(self.world)?, self.log_bounds(pending)?);

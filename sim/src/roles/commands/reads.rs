@@ -1,7 +1,7 @@
 //! Checks reads of a single stream, partition or event. Each reply must exactly match a state that the log may have had
 //! while the request was in flight.
 
-use sierradb_protocol::command::{Command, EScan, EScanFields, MEMORY_SAMPLES, Memory};
+use sierradb_protocol::command::{Command, MEMORY_SAMPLES, Memory};
 use sierradb_protocol::reply::read_position;
 use sierradb_protocol::{EventField, FieldList, PartitionSelector, Range, Value};
 
@@ -21,12 +21,6 @@ struct Scan {
     count: u64,
     /// The fields selected with `FIELDS`, or `None` if the scan returns whole events as maps.
     fields: Option<FieldList>,
-}
-
-impl Scan {
-    fn from_escan(scan: &EScan, fields: Option<FieldList>) -> Self {
-        Self { range: scan.range, is_reversed: scan.is_reversed, count: scan.count(), fields }
-    }
 }
 
 impl Client<'_> {
@@ -74,7 +68,12 @@ impl Client<'_> {
                 let (target, time_ms) = (SeekTarget::Partition(source.partition), it.timestamp_ms);
                 return world.check_seek(&target, time_ms, floor, found, |it| self.may_read(it));
             }
-            Command::EScan(it) => Scan::from_escan(it, None),
+            Command::EScan(it) => Scan {
+                range: it.range,
+                is_reversed: it.is_reversed,
+                count: it.count(),
+                fields: it.fields,
+            },
             Command::EPScan(it) => Scan {
                 range: it.range,
                 is_reversed: it.is_reversed,
@@ -92,20 +91,6 @@ impl Client<'_> {
             }
         };
         self.check_scan(source, scan, bounds, reply)
-    }
-
-    /// Checks the reply to `ESCAN … FIELDS`.
-    pub(super) fn check_rows(
-        &self,
-        pending: &PendingRequest,
-        command: &EScanFields,
-        reply: Reply<'_>,
-    ) -> CheckResult {
-        let bounds = self.log_bounds(pending)?;
-        let source =
-            Source::stream(self.world, &command.scan.stream_id, command.scan.partition_key);
-        let scan = Scan::from_escan(&command.scan, Some(command.fields));
-        self.check_scan(&source, scan, &bounds, reply)
     }
 
     /// Returns the expected reply to a read that returns no events, such as `ESVER` or `ESINFO`, assuming that `source`

@@ -2,7 +2,7 @@
 //! nonexistent events and streams, so they must remove nothing and enable no feature. The `forget` role tests actual
 //! removals.
 
-use sierradb_protocol::command::{AnyCommand, EErasure, ERetain};
+use sierradb_protocol::command::{Command, EErasure, ERetain};
 use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage};
 use sierradb_protocol::{ErrorCode, Value};
 
@@ -14,11 +14,11 @@ impl Client<'_> {
     pub(super) fn check_removal(
         &self,
         pending: &PendingRequest,
-        command: &AnyCommand,
+        command: &Command,
         reply: Reply<'_>,
     ) -> CheckResult {
         let is_right = match (command, reply.value) {
-            (AnyCommand::ERetain(ERetain::Help) | AnyCommand::EErasure(EErasure::Help), _) => {
+            (Command::ERetain(ERetain::Help) | Command::EErasure(EErasure::Help), _) => {
                 return self.check_unmodelled(pending, reply);
             }
             _ if self.is_error_excused(pending, reply)? => true,
@@ -34,23 +34,23 @@ impl Client<'_> {
             // `ERETAIN DELETE` first waits until the outcome of earlier internal log writes is known. That may require
             // another write, which can fail on a faulty disk.
             (
-                AnyCommand::ERetain(ERetain::Delete(_)),
+                Command::ERetain(ERetain::Delete(_)),
                 Value::Error { code: ErrorCode::MisConf | ErrorCode::WriteErr, .. },
             ) => {
                 self.env.spec().has_removals()
                     && self.world.may_reject_appends(0)
                     && !self.is_healthy_since(pending.sent_ms)
             }
-            (AnyCommand::ERetain(ERetain::DryRun(_)), _) => {
+            (Command::ERetain(ERetain::DryRun(_)), _) => {
                 return reply
                     .require("removal", map([("events", number(0)), ("bytes", number(0))]));
             }
-            (AnyCommand::ERetain(ERetain::List), value) => ListedRule::read_all(value)
+            (Command::ERetain(ERetain::List), value) => ListedRule::read_all(value)
                 .is_ok_and(|it| it.is_empty() || self.env.spec().has_removals()),
-            (AnyCommand::EErasure(EErasure::Find { .. }), value) => {
+            (Command::EErasure(EErasure::Find { .. }), value) => {
                 TagPage::read(value).is_ok_and(|it| it.events.is_empty())
             }
-            (AnyCommand::EErasure(EErasure::List(_)), value) => ErasurePage::read(value)
+            (Command::EErasure(EErasure::List(_)), value) => ErasurePage::read(value)
                 .is_ok_and(|it| it.erasures.is_empty() || self.env.spec().has_removals()),
             (_, value) => matches!(value, Value::Error { code: ErrorCode::NotFound, .. }),
         };

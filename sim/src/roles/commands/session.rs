@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AnyCommand, AppendEvent, Command, ERead, Memory, ReadSources, Topic, table,
+    Acl, AppendEvent, ClientCommand, Command, EAll, EBackup, EGet, ERead, Memory, ReadSources,
+    Topic, table,
 };
-use sierradb_protocol::{ErrorCode, Filter, Refusal, Value};
+use sierradb_protocol::{ErrorCode, Refusal, Value};
 use uuid::Uuid;
 
 use super::appends::{self, events_of};
@@ -84,9 +85,8 @@ impl Session {
 
 impl Transaction {
     /// Queues a command, or returns the error with which the server must refuse it.
-    fn add(&mut self, command: &AnyCommand, limit_bytes: u64) -> Result<(), Refusal> {
+    fn add(&mut self, command: &Command, limit_bytes: u64) -> Result<(), Refusal> {
         use Command::{Echo, Ping, Select, Time, Unwatch};
-        let command = command.as_base().ok_or(Refusal::NotInTransaction)?;
         let bytes = match (events_of(command), command) {
             (Some((key, events)), _) if *self.key.get_or_insert(key) == key => {
                 events.iter().map(AppendEvent::size_bytes).sum()
@@ -107,17 +107,23 @@ impl Transaction {
 
 /// Returns whether `command` is an `EREAD STREAMS` that has taken an option of the command's other forms for a stream.
 /// No role creates a stream whose id is in capitals.
-fn lists_keyword_as_stream(command: &AnyCommand) -> bool {
-    let Some(Command::ERead(ERead { sources: ReadSources::Streams(list), .. })) = command.as_base()
+fn lists_keyword_as_stream(command: &Command) -> bool {
+    let Command::ERead(ERead { sources: ReadSources::Streams { sources, .. }, .. }) = command
     else {
         return false;
     };
-    list.sources.iter().skip(1).any(|it| it.stream_id.as_bytes().iter().all(u8::is_ascii_uppercase))
+    sources.iter().skip(1).any(|it| it.stream_id.as_bytes().iter().all(u8::is_ascii_uppercase))
+}
+
+/// Returns whether `all` has more than a cursor, `COUNT` and `ORDERED`, so that its page may end at any position.
+fn has_more_than_count(all: &EAll) -> bool {
+    let (cursor, count, is_ordered) = (all.cursor.clone(), all.count, all.is_ordered);
+    *all != EAll { cursor, count, is_ordered, ..EAll::default() }
 }
 
 /// Returns whether `command` is a `SUBSCRIBE` with a pattern in place of a stream id. No role creates an id that ends in `*`.
-fn subscribes_to_pattern(command: &AnyCommand) -> bool {
-    let Some(Command::Subscribe(channels)) = command.as_base() else { return false };
+fn subscribes_to_pattern(command: &Command) -> bool {
+    let Command::Subscribe(channels) = command else { return false };
     channels
         .iter()
         .any(|it| matches!(&it.topic, Topic::Stream(id, _) if id.as_bytes().ends_with(b"*")))
@@ -156,65 +162,13 @@ impl Client<'_> {
         if self.session.transaction.is_some() && !runs_at_once {
             return self.check_queued(pending, &command, reply).map(|()| true);
         }
-        let is_read = matches!(name, Some("ESCAN" | "EALL" | "EREAD" | "EPSUB" | "EWRITTEN"));
-        #[deny(
-            clippy::wildcard_enum_match_arm,
-            reason = "the reply of each new command needs a check"
-        )]
         match &command {
-            AnyCommand::Base(
-                command @ (Command::Subscribe(_)
-                | Command::PSubscribe(_)
-                | Command::Unsubscribe(_)
-                | Command::PUnsubscribe(_)),
-            ) => return self.check_channels(pending, command, reply),
-            AnyCommand::Base(command) => self.check_command(pending, command, reply)?,
-            AnyCommand::EAllOrdered(_) if self.is_order_error_excused(pending, reply) => {}
-            AnyCommand::EAllFiltered(it)
-                if it.is_ordered && self.is_order_error_excused(pending, reply) => {}
-            _ if is_read && self.is_error_excused(pending, reply)? => {}
-            AnyCommand::EScanFields(it) => self.check_rows(pending, it, reply)?,
-            AnyCommand::EAllOrdered(it) => {
-                let (events, next) = self.check_eall(pending, &it.all, reply)?;
-                self.world.check_ordered_page(&events, &next)?
-            }
-            AnyCommand::EAllFiltered(it) => self.check_search_all(pending, it, reply)?,
-            AnyCommand::EReadFiltered(it) => self.check_search(pending, it, reply)?,
-            AnyCommand::EPSubFiltered(it) => {
-                let command = Command::EPSub(it.subscription.clone());
-                self.check_subscribe(pending, &command, it.filter.clone(), reply)?
-            }
-            AnyCommand::EWrite(it) => self.check_write(pending, it, reply)?,
-            AnyCommand::EWritten(it) if it.key.is_none() => {
-                reply.require_refusal(&Refusal::WriteKeyMissing)?
-            }
-            // This role asks only for unused write ids. The role `find` asks for the others.
-            AnyCommand::EWritten(_) => reply.require("written", Value::Null)?,
-            AnyCommand::EGroup(it) => self.check_group(pending, it, reply)?,
-            AnyCommand::EErase(_)
-            | AnyCommand::EErasure(_)
-            | AnyCommand::ETrim(_)
-            | AnyCommand::ERetain(_) => self.check_removal(pending, &command, reply)?,
-            AnyCommand::EBackupCut(_) if self.is_error_excused(pending, reply)? => {}
-            AnyCommand::EBackupCut(_) => check_cut(pending, reply)?,
-            AnyCommand::EBackupDone(it) => self.check_backup_report(it, reply)?,
-            AnyCommand::EBackupForget(_) => reply.require("forget", simple_string("OK"))?,
-            AnyCommand::ClientOrdered(_)
-                if reply.require_refusal(&Refusal::OrderedInCluster).is_ok() => {}
-            AnyCommand::ClientOrdered(_) => reply.require("ordered", simple_string("OK"))?,
-            AnyCommand::AclShare(_) => self.check_share(pending, reply)?,
-            AnyCommand::CheckedHello(it) => {
-                self.check_hello(&it.hello, Some(it.database_id), false, reply)?
-            }
-            AnyCommand::LayoutHello(it) => {
-                self.check_hello(&it.hello, it.database_id, true, reply)?
-            }
-            AnyCommand::AclDryRun(_)
-            | AnyCommand::AclGenPass(_)
-            | AnyCommand::EGetPositioned(_) => self.check_unmodelled(pending, reply)?,
-            _ => ensure(false, "unexpected", || "this command has no check".to_owned())?,
+            Command::Subscribe(_)
+            | Command::PSubscribe(_)
+            | Command::Unsubscribe(_)
+            | Command::PUnsubscribe(_) => self.check_channels(pending, &command, reply),
+            _ => self.check_command(pending, &command, reply).map(|()| true),
         }
-        Ok(true)
     }
 
     /// Returns whether the server rejected the request without running it, because of a syntax error, missing
@@ -284,7 +238,7 @@ impl Client<'_> {
     fn check_queued(
         &mut self,
         pending: &PendingRequest,
-        command: &AnyCommand,
+        command: &Command,
         reply: Reply<'_>,
     ) -> CheckResult {
         let (limit_bytes, has_knobs) =
@@ -337,6 +291,7 @@ impl Client<'_> {
         self.record_not_stored(pending.append.take())
     }
 
+    #[deny(clippy::wildcard_enum_match_arm, reason = "the reply of each new command needs a check")]
     fn check_command(
         &mut self,
         pending: &mut PendingRequest,
@@ -360,6 +315,27 @@ impl Client<'_> {
                 let Some(events) = self.check_outcome(pending, reply)? else { return Ok(()) };
                 appends::check_reply(command, &mut events.as_slice(), reply)
             }
+            Command::EWrite(it) => self.check_write(pending, it, reply),
+            Command::EGroup(it) => self.check_group(pending, it, reply),
+            Command::EErase(_) | Command::EErasure(_) | Command::ETrim(_) | Command::ERetain(_) => {
+                self.check_removal(pending, command, reply)
+            }
+            Command::EBackup(EBackup::Done { database, .. }) => {
+                self.check_backup_report(*database, reply)
+            }
+            Command::EBackup(EBackup::Forget) => reply.require("forget", simple_string("OK")),
+            Command::Client(ClientCommand::Ordered(_)) => reply
+                .require_refusal(&Refusal::OrderedInCluster)
+                .or_else(|_| reply.require("ordered", simple_string("OK"))),
+            Command::Acl(Acl::Share) => self.check_share(pending, reply),
+            Command::Hello(_) => self.check_connection_reply(pending, command, reply),
+            Command::Acl(Acl::DryRun { .. } | Acl::GenPass { .. })
+            | Command::EGet(EGet { with_position: true, .. }) => {
+                self.check_unmodelled(pending, reply)
+            }
+            Command::EAll(it) if it.is_ordered && self.is_order_error_excused(pending, reply) => {
+                Ok(())
+            }
             _ if self.is_error_excused(pending, reply)? => Ok(()),
             Command::EGet(_)
             | Command::EScan(_)
@@ -371,15 +347,53 @@ impl Client<'_> {
             | Command::EPSeek(_)
             | Command::Memory(Memory::Usage { .. }) => self.check_read(pending, command, reply),
             Command::ERead(read) => self.check_eread(pending, read, reply),
-            Command::EAll(all) => self.check_eall(pending, all, reply).map(drop),
-            Command::EStreams(streams) => self.check_estreams(pending, streams, reply),
-            Command::ESub(_) | Command::EPSub(_) => {
-                self.check_subscribe(pending, command, Filter::default(), reply)
+            Command::EAll(all) if has_more_than_count(all) => {
+                self.check_search_all(pending, all, reply)
             }
+            Command::EAll(all) => {
+                let (events, next) = self.check_eall(pending, all, reply)?;
+                if all.is_ordered { self.world.check_ordered_page(&events, &next) } else { Ok(()) }
+            }
+            Command::EWritten(it) if it.key.is_none() => {
+                reply.require_refusal(&Refusal::WriteKeyMissing)
+            }
+            // This role asks only for unused write ids. The role `find` asks for the others.
+            Command::EWritten(_) => reply.require("written", Value::Null),
+            Command::EBackup(EBackup::Moment { no_pause: true }) => check_cut(pending, reply),
+            Command::EStreams(streams) => self.check_estreams(pending, streams, reply),
+            Command::ESub(_) | Command::EPSub(_) => self.check_subscribe(pending, command, reply),
             Command::EAck(ack) => self.check_ack(*ack, pending.received, reply),
             Command::EUnsub(it) => self.check_unsubscribe(it.subscription_id, reply),
             Command::PubSub(query) => self.check_pubsub(query, reply),
-            _ => self.check_connection_reply(pending, command, reply),
+            Command::Acl(_)
+            | Command::Auth(_)
+            | Command::Client(_)
+            | Command::Cluster(_)
+            | Command::Command(_)
+            | Command::Config(_)
+            | Command::DbSize
+            | Command::EBackup(_)
+            | Command::Echo(_)
+            | Command::ECluster(_)
+            | Command::Info(_)
+            | Command::Latency(_)
+            | Command::Memory(_)
+            | Command::Module(_)
+            | Command::Ping(_)
+            | Command::PSubscribe(_)
+            | Command::PUnsubscribe(_)
+            | Command::Quit
+            | Command::ReadOnly
+            | Command::ReadWrite
+            | Command::Reset
+            | Command::Role
+            | Command::Select(_)
+            | Command::SlowLog(_)
+            | Command::Subscribe(_)
+            | Command::Time
+            | Command::Unsubscribe(_)
+            | Command::Unwatch
+            | Command::Watch(_) => self.check_connection_reply(pending, command, reply),
         }
     }
 

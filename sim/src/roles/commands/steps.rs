@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::{
-    AnyCommand, AppendEvent, Auth, CheckedHello, Command, EAck, EGroup, ERetain, EWrite,
-    LayoutHello,
+    Acl, AppendEvent, Auth, ClientCommand, Command, EAck, EBackup, EGroup, ERetain, EWrite, Hello,
 };
 use sierradb_protocol::{Refusal, Value};
 use uuid::Uuid;
@@ -120,7 +119,7 @@ impl Client<'_> {
         let mut request = self.args.random_request(rng, entry);
         let mut garbled = request.clone();
         encoding::mutate_request(rng, &mut garbled);
-        if rng.chance(1, 10) && AnyCommand::from_args(&garbled).is_err() {
+        if rng.chance(1, 10) && Command::from_args(&garbled).is_err() {
             return garbled;
         }
         if rng.chance(1, 8) {
@@ -156,9 +155,11 @@ impl Client<'_> {
     pub(super) async fn submit(&mut self, rng: &mut Prng, request: Vec<Bytes>) -> CheckResult {
         let login = self.env.ctx.login.clone();
         let is_valid = |auth: &Auth| login.is_none() || auth.user.is_some();
-        match AnyCommand::from_args(&request) {
+        match Command::from_args(&request) {
             // Unlike a plain `EBACKUP MOMENT`, this form pauses no appends.
-            Ok(AnyCommand::EBackupCut(_)) => drop(self.queue_request(rng, request)),
+            Ok(Command::EBackup(EBackup::Moment { no_pause: true })) => {
+                drop(self.queue_request(rng, request))
+            }
             Ok(_) if has_global_effect(&request) => {}
             // Skip commands that could switch users, because the permissions model must know each request's user when
             // it is sent.
@@ -166,47 +167,46 @@ impl Client<'_> {
                 if self.session.user.is_some()
                     && matches!(it.spec().name, "AUTH" | "HELLO" | "RESET") => {}
             // This role expects linearizable reads. The role `service` checks the others.
-            Ok(AnyCommand::Base(Command::ReadOnly)) if self.session.user.is_some() => {}
-            Ok(AnyCommand::Base(Command::ReadOnly)) => {
+            Ok(Command::ReadOnly) if self.session.user.is_some() => {}
+            Ok(Command::ReadOnly) => {
                 self.queue_request(rng, request);
                 self.queue_request(rng, vec!["READWRITE".into()]);
             }
             // The role `dump` appends in this mode. A limited user could lose the permission to leave it.
-            Ok(AnyCommand::ClientOrdered(_)) if self.session.user.is_some() => {}
-            Ok(AnyCommand::ClientOrdered(_)) => {
+            Ok(Command::Client(ClientCommand::Ordered(_))) if self.session.user.is_some() => {}
+            Ok(Command::Client(ClientCommand::Ordered(_))) => {
                 self.queue_request(rng, request);
                 self.queue_request(rng, vec!["CLIENT".into(), "ORDERED".into(), "OFF".into()]);
             }
-            Ok(AnyCommand::Base(Command::Auth(auth))) if !is_valid(&auth) => {}
-            Ok(AnyCommand::Base(Command::Reset)) => {
+            Ok(Command::Auth(auth)) if !is_valid(&auth) => {}
+            Ok(Command::Reset) => {
                 self.queue_request(rng, request);
                 if let Some((user, password)) = login {
                     self.queue_request(rng, vec!["AUTH".into(), user.into(), password.into()]);
                 }
                 self.flush().await?;
             }
-            Ok(AnyCommand::Base(Command::Quit)) => self.close_with(rng, request).await?,
-            Ok(
-                AnyCommand::CheckedHello(CheckedHello { database_id: id, .. })
-                | AnyCommand::LayoutHello(LayoutHello { database_id: Some(id), .. }),
-            ) if Some(id) != self.args.database_id => {
+            Ok(Command::Quit) => self.close_with(rng, request).await?,
+            Ok(Command::Hello(Hello { database_id: Some(id), .. }))
+                if Some(id) != self.args.database_id =>
+            {
                 self.close_with(rng, request).await?;
             }
-            Ok(AnyCommand::Base(command)) if events_of(&command).is_some() => {
+            Ok(command) if events_of(&command).is_some() => {
                 self.submit_append(rng, request, &command)
             }
             // Only the `forget` role may set retention rules, because it keeps the model of them.
-            Ok(AnyCommand::ERetain(ERetain::Set(_))) => {}
-            Ok(AnyCommand::EWrite(write)) => self.submit_write(rng, request, &write),
-            Ok(AnyCommand::EGroup(EGroup::Create(_))) if !self.env.spec().has_groups() => {}
+            Ok(Command::ERetain(ERetain::Set(_))) => {}
+            Ok(Command::EWrite(write)) => self.submit_write(rng, request, &write),
+            Ok(Command::EGroup(EGroup::Create(_))) if !self.env.spec().has_groups() => {}
             // Skip `ACL SHARE` if the `users` role is active, because it could replace the users that the role models.
-            Ok(AnyCommand::AclShare(_)) if self.env.spec().has_users() => {}
+            Ok(Command::Acl(Acl::Share)) if self.env.spec().has_users() => {}
             // Leave the times of the last backups to the `backup` role if it is active.
-            Ok(AnyCommand::EBackupDone(_) | AnyCommand::EBackupForget(_))
+            Ok(Command::EBackup(EBackup::Done { .. } | EBackup::Forget))
                 if self.env.spec().roles.iter().any(|it| matches!(it, Role::Backup(_))) => {}
             // Skip `EGROUP` for users with restricted permissions. Their access depends on the group's filter, which
             // the permissions model does not track.
-            Ok(AnyCommand::EGroup(_))
+            Ok(Command::EGroup(_))
                 if self.session.user.is_some() && self.env.spec().has_groups() => {}
             _ => drop(self.queue_request(rng, request)),
         }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{AnyCommand, Command, PushKind};
+use sierradb_protocol::command::{Command, PushKind};
 use sierradb_protocol::{Value, glob_matches_exactly};
 use uuid::Uuid;
 
@@ -232,7 +232,7 @@ impl Client<'_> {
     /// Returns one past the highest cursor of subscription `id` in any in-flight `EACK`, or 0 if there is none.
     fn pending_ack_end(&self, id: Option<Uuid>) -> u64 {
         let acks = self.pending.iter().filter_map(|it| match &it.command {
-            Ok(AnyCommand::Base(Command::EAck(ack))) if Some(ack.subscription_id) == id => {
+            Ok(Command::EAck(ack)) if Some(ack.subscription_id) == id => {
                 Some(ack.cursor.saturating_add(1))
             }
             _ => None,
@@ -243,7 +243,7 @@ impl Client<'_> {
     /// Returns whether the frame for `seen` must use the connection's current RESP version, because no protocol switch
     /// can have raced with it.
     fn has_fixed_dialect(&self, seen: &SeenEvent) -> bool {
-        let switches = |it: &AnyCommand| matches!(it.spec().name, "HELLO" | "RESET");
+        let switches = |it: &Command| matches!(it.spec().name, "HELLO" | "RESET");
         self.session.switched_at.get(&seen.partition).is_none_or(|end| seen.sequence >= *end)
             && !self.pending.iter().any(|it| it.command.as_ref().is_ok_and(switches))
     }

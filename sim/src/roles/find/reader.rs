@@ -1,10 +1,7 @@
 //! Reads and subscribes with filters. [`crate::oracle::filter`] compares the results with the log.
 
 use sierradb_io::Prng;
-use sierradb_protocol::command::{
-    AnyCommand, Command, EAll, EAllFiltered, EPSub, EPSubFiltered, EReadFiltered, FilteredSources,
-    PushKind,
-};
+use sierradb_protocol::command::{Command, EAll, EPSub, ERead, ReadSources};
 use sierradb_protocol::reply::{FoundEvents, FoundPage, TrimmedFrame};
 use sierradb_protocol::{Cursor, Key, Value};
 
@@ -64,27 +61,34 @@ fn build_request(
     spans: &[SequenceSpan],
     turn: u16,
     rng: &mut Prng,
-) -> (AnyCommand, u64) {
+) -> (Command, u64) {
     let (filter, count) = (wanted.filter.clone(), pick(rng, &[1, 3, 20, 20, 100]));
     let (bytes, block_ms) = (rng.chance(1, 5).then_some(2_000), rng.chance(1, 6).then_some(100));
     let sources = match form {
         ReadKind::Key(key) => {
-            FilteredSources::Key { key: key.clone(), from: spans.first().map(|it| it.next) }
+            ReadSources::Key { key: key.clone(), from: spans.first().map(|it| it.next) }
         }
         ReadKind::Partitions => {
-            FilteredSources::Partitions(EPSub { push: PushKind::default(), ..build_epsub(spans) })
+            let EPSub { partitions, from, .. } = build_epsub(spans);
+            ReadSources::Partitions { partitions, from }
         }
         ReadKind::All | ReadKind::Ordered => {
             let cursor = Cursor { turn, next: spans.iter().map(|it| it.next).collect() };
-            let mut all = EAllFiltered::new(EAll { cursor, count: Some(count) }, filter);
-            (all.is_ordered, all.bytes, all.block_ms) =
-                (matches!(form, ReadKind::Ordered), bytes, block_ms);
-            return (AnyCommand::EAllFiltered(all), count);
+            let is_ordered = matches!(form, ReadKind::Ordered);
+            let all = EAll {
+                cursor,
+                filter,
+                count: Some(count),
+                is_ordered,
+                bytes,
+                block_ms,
+                ..EAll::default()
+            };
+            return (Command::EAll(all), count);
         }
     };
-    let mut read = EReadFiltered::new(sources, filter);
-    (read.count, read.bytes, read.block_ms) = (Some(count), bytes, block_ms);
-    (AnyCommand::EReadFiltered(read), count)
+    let read = ERead { filter, count: Some(count), bytes, block_ms, ..ERead::new(sources) };
+    (Command::ERead(read), count)
 }
 
 fn check_event(
@@ -173,8 +177,8 @@ pub(super) async fn test_subscription(
     let wanted = ReadFilter { filter: words.random_filter(rng), key: None };
     let mut spans = random_starts(words, 0..world.partitions, rng);
     let floors: Vec<u64> = spans.iter().map(|it| words.observed_end(it.partition)).collect();
-    let command = EPSubFiltered::new(build_epsub(&spans), wanted.filter.clone());
-    match link.request(AnyCommand::EPSubFiltered(command).to_args()).await {
+    let command = EPSub { filter: wanted.filter.clone(), ..build_epsub(&spans) };
+    match link.request(Command::EPSub(command).to_args()).await {
         Some(Value::Error { code, text }) => return words.check_read_error(since_ms, code, &text),
         Some(_) => {}
         None => return Ok(()),

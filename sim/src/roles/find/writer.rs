@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, EWrite, WriteEvent};
+use sierradb_protocol::command::{AppendEvent, Command, EWrite, WriteEvent};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::reply::Written;
 use sierradb_protocol::{
@@ -157,7 +157,7 @@ impl<'a> Writer<'a> {
     ) -> CheckResult<Option<Value>> {
         let world = &self.words.env.ctx.world;
         let is_single = self.words.env.is_standalone(link.machine);
-        let request = |it: &SentWrite| AnyCommand::EWrite(it.write.request.clone()).to_args();
+        let request = |it: &SentWrite| Command::EWrite(it.write.request.clone()).to_args();
         link.send(&pipeline.iter().map(request).collect::<Vec<_>>()).await;
         let (mut sequences, mut reply) = (BTreeMap::new(), None);
         for mut sent in pipeline {

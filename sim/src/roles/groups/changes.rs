@@ -1,7 +1,7 @@
 //! The operator changes the group while its workers run: `UPDATE` and `SEEK`.
 
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, EGroup, GroupStart};
+use sierradb_protocol::command::{Command, EGroup, GroupStart};
 use sierradb_protocol::reply::SeekPreview;
 use sierradb_protocol::{ErrorCode, PartitionId, Position, Value};
 
@@ -24,8 +24,8 @@ pub(super) enum SeekState {
 impl Client<'_> {
     /// Sends `EGROUP UPDATE`, and returns whether it has succeeded.
     pub(super) async fn update(&mut self, settings: &str) -> CheckResult<bool> {
-        match AnyCommand::from_args(&split_args(&format!("EGROUP UPDATE g {settings}"))) {
-            Ok(AnyCommand::EGroup(EGroup::Update(update))) => {
+        match Command::from_args(&split_args(&format!("EGROUP UPDATE g {settings}"))) {
+            Ok(Command::EGroup(EGroup::Update(update))) => {
                 self.group.model.borrow_mut().on_update_sent(&update)
             }
             other => unreachable!("{settings} is {other:?}"),

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, EGroup};
+use sierradb_protocol::command::{Command, EGroup};
 
 use super::changes::SeekState;
 use super::pick;
@@ -125,8 +125,8 @@ impl<'a> Group<'a> {
     /// Sets the arguments of `EGROUP CREATE`, and the lowest sequence at which the group can start in each partition.
     pub(super) fn define(&self, arguments: String, starts: Vec<u64>) {
         let mut model =
-            match AnyCommand::from_args(&split_args(&format!("EGROUP CREATE g {arguments}"))) {
-                Ok(AnyCommand::EGroup(EGroup::Create(create))) => GroupModel::new(&create),
+            match Command::from_args(&split_args(&format!("EGROUP CREATE g {arguments}"))) {
+                Ok(Command::EGroup(EGroup::Create(create))) => GroupModel::new(&create),
                 other => unreachable!("{arguments} is {other:?}"),
             };
         model.starts = (0..).zip(starts).map(|(partition, it)| (partition, (it, it))).collect();

@@ -2,11 +2,9 @@
 //! log.
 
 use sierradb_io::Prng;
-use sierradb_protocol::command::{
-    AllStart, EAll, EAllFiltered, EGet, EGetPositioned, EReadFiltered, FilteredSources,
-};
+use sierradb_protocol::command::{AllStart, EAll, EGet, ERead, ReadSources};
 use sierradb_protocol::reply::{Fields, FoundEvents, FoundPage, TaggedEvent};
-use sierradb_protocol::{AnyCommand, Cursor, Filter, Key, Position, Selector, Value};
+use sierradb_protocol::{Command, Filter, Key, Position, Selector, Value};
 use uuid::Uuid;
 
 use crate::history::SeenEvent;
@@ -49,8 +47,8 @@ pub(super) async fn run(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
     let (count, bytes) = (pick(rng, &[1, 2, 5, 30]), pick(rng, &[None, None, Some(1), Some(600)]));
     let (is_whole, is_reversed) = pick(rng, &[(false, false), (true, false), (false, true)]);
     let mut browser = PositionReader { env, link, wanted, count, bytes, is_whole, is_reversed };
-    let get = EGetPositioned::new(EGet { event_id: Uuid::from_u128(event.id) });
-    if let Some(reply @ Value::Map(_)) = browser.request(AnyCommand::EGetPositioned(get)).await? {
+    let get = EGet { with_position: true, ..EGet::new(Uuid::from_u128(event.id)) };
+    if let Some(reply @ Value::Map(_)) = browser.request(Command::EGet(get)).await? {
         check_position(&disk_log.borrow(), event.id, &reply)?;
     }
     browser.read_all(start).await?;
@@ -60,7 +58,7 @@ pub(super) async fn run(env: &ActorEnv, rng: &mut Prng) -> CheckResult {
 
 impl PositionReader<'_> {
     /// Returns `None` if no reply arrives, or an error that a fault explains.
-    async fn request(&mut self, command: AnyCommand) -> CheckResult<Option<Value>> {
+    async fn request(&mut self, command: Command) -> CheckResult<Option<Value>> {
         if !self.link.is_open() {
             return Ok(None);
         }
@@ -75,14 +73,14 @@ impl PositionReader<'_> {
 
     async fn read_all(&mut self, start: Position) -> CheckResult {
         let world = &self.env.ctx.world;
-        let all = EAll { cursor: Cursor::default(), count: Some(self.count) };
-        let mut read = EAllFiltered::new(all, self.wanted.filter.clone());
+        let mut read =
+            EAll { filter: self.wanted.filter.clone(), count: Some(self.count), ..EAll::default() };
         (read.start, read.bytes) = (Some(AllStart::Position(start)), self.bytes);
         (read.is_ordered, read.with_position, read.is_whole) = (true, true, self.is_whole);
         read.is_reversed = self.is_reversed;
         for _ in 0..PAGES {
             let floors = self.env.observed_ends();
-            let Some(reply) = self.request(AnyCommand::EAllFiltered(read.clone())).await? else {
+            let Some(reply) = self.request(Command::EAll(read.clone())).await? else {
                 break;
             };
             let page = FoundPage::read(&reply).map_err(replies::parse_violation(&reply))?;
@@ -101,7 +99,7 @@ impl PositionReader<'_> {
                 })?;
             }
             let span = |(partition, &next): (u16, &u64)| {
-                let from = read.all.cursor.next.get(usize::from(partition)).copied();
+                let from = read.cursor.next.get(usize::from(partition)).copied();
                 let start =
                     from.unwrap_or_else(|| self.first_page_start(partition, start, next, &events));
                 SequenceSpan { partition, start, next }
@@ -113,7 +111,7 @@ impl PositionReader<'_> {
             if !page.has_more {
                 break;
             }
-            (read.start, read.all.cursor) = (None, page.cursor);
+            (read.start, read.cursor) = (None, page.cursor);
         }
         Ok(())
     }
@@ -142,12 +140,12 @@ impl PositionReader<'_> {
     async fn read_key(&mut self, event: &SeenEvent) -> CheckResult {
         let (key, mut start) = (Uuid::from_u128(event.partition_key), event.sequence);
         for _ in 0..PAGES {
-            let sources = FilteredSources::Key { key: Key::Uuid(key), from: Some(start) };
-            let mut read = EReadFiltered::new(sources, self.wanted.filter.clone());
+            let sources = ReadSources::Key { key: Key::Uuid(key), from: Some(start) };
+            let mut read = ERead { filter: self.wanted.filter.clone(), ..ERead::new(sources) };
             (read.count, read.bytes, read.is_whole) = (Some(self.count), self.bytes, self.is_whole);
             read.is_reversed = self.is_reversed;
             let floors = self.env.observed_ends();
-            let Some(reply) = self.request(AnyCommand::EReadFiltered(read.clone())).await? else {
+            let Some(reply) = self.request(Command::ERead(read.clone())).await? else {
                 break;
             };
             let page = FoundEvents::read(&reply).map_err(replies::parse_violation(&reply))?;

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use sierradb_io::Prng;
 use sierradb_protocol::command::{EWrite, WriteEvent};
 use sierradb_protocol::reply::read_positioned;
-use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key, Position, Value};
+use sierradb_protocol::{Command, ErrorCode, Key, Position, Value};
 
 use crate::history::AppendFailure;
 use crate::oracle::order::check_position;
@@ -51,7 +51,7 @@ async fn write(
     let events = vec![WriteEvent::new(append.event, Vec::new())];
     let mut write = EWrite::new(None, append.partition_key.map(Key::Uuid), Vec::new(), events);
     (write.with_position, write.after) = (true, after);
-    let reply = link.request(AnyCommand::EWrite(write).to_args()).await;
+    let reply = link.request(Command::EWrite(write).to_args()).await;
     let attempt = AppendAttempt { boot: world.disks.boot_count(), ..attempt };
     match &reply {
         None => world.check_failure(attempt, &AppendFailure::Unknown, "no reply")?,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::command::Command;
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::{PROBE_MS, pick, requests};
@@ -109,7 +109,7 @@ impl<'a> AnonymousClient<'a> {
                 let needs_login =
                     command_name(&request).is_some_and(|it| !ALWAYS_ALLOWED.contains(&it.as_str()));
                 let may_send = (is_closed && needs_login) || requests::is_harmless(&request);
-                let is_usable = may_send && AnyCommand::from_args(&request).is_ok();
+                let is_usable = may_send && Command::from_args(&request).is_ok();
                 if is_usable { request } else { split_args("PING") }
             }
         }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::command::Command;
 use sierradb_protocol::{ErrorCode, ParseError, Quoted, Value};
 
 use super::admin::Admin;
@@ -117,7 +117,7 @@ fn expected_dry_run(users: &UserTable, name: &str, request: &[Bytes]) -> Value {
         user.missing_permission(needs).map(|need| bulk(need.denial_text(name)))
     };
     let invalid = |it: &ParseError| Value::Error { code: it.code(), text: it.to_string() };
-    match AnyCommand::from_args(request) {
+    match Command::from_args(request) {
         Ok(_) => {
             denial(&required_permissions_of(name, request).unwrap_or_default()).unwrap_or_else(ok)
         }

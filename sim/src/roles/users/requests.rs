@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind};
+use sierradb_protocol::command::{Argument, ArgumentKind, Command};
 
 use super::pick;
 use crate::oracle::acl::Access;
@@ -99,7 +99,7 @@ pub(super) fn generate(rng: &mut Prng) -> Vec<Bytes> {
     let is_wanted = |entry: &CommandEntry| command.is_none_or(|name| name == entry.command.name);
     let entry = pick(rng, &command_table::entries().filter(is_wanted).collect::<Vec<_>>());
     let mut request = entry.random_request(rng, &mut ArgGenerator { preferred: None });
-    if AnyCommand::from_args(&request).is_err() {
+    if Command::from_args(&request).is_err() {
         request = entry.random_request(rng, &mut ArgGenerator { preferred: None });
     }
     request
@@ -175,7 +175,7 @@ mod tests {
         let rng = &mut Prng::new(0);
         for entry in command_table::entries().flat_map(|entry| [entry; 20]) {
             let request = entry.random_request(rng, &mut ArgGenerator { preferred: None });
-            let Ok(command) = AnyCommand::from_args(&request) else { continue };
+            let Ok(command) = Command::from_args(&request) else { continue };
             if !matches!(Profile::of(&command).needs, Needs::Nothing) {
                 let name = entry.command.name;
                 assert!(

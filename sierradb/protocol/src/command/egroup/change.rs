@@ -11,7 +11,7 @@ use crate::command::arguments::{parse_bounded, set_flag_once};
 use crate::command::filter_options::{FilterOptions, encode_filter};
 use crate::command::follow_from::FollowFrom;
 use crate::command::suggest::unknown_option;
-use crate::command::table::AnyCommand;
+use crate::command::table::Command;
 use crate::command::words::Words;
 use crate::filter::{Filter, Selector};
 use crate::group::GroupName;
@@ -22,7 +22,6 @@ use crate::partition::PartitionSelector;
 
 /// `EGROUP UPDATE`: changes the settings of a group. A field that is `None` keeps its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupUpdate {
     /// The name of the group.
     pub group: GroupName,
@@ -40,7 +39,6 @@ pub struct GroupUpdate {
 
 /// `EGROUP SEEK`: moves a group, and optionally changes its lanes or its filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupSeek {
     /// The name of the group.
     pub group: GroupName,
@@ -71,7 +69,7 @@ impl GroupUpdate {
         }
     }
 
-    pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    pub(super) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         const OPTIONS: &[&str] = &["LEASE", "TRIES", "DELAY", "REVISIT", "PAUSED"];
         let mut update = Self::new(parse_group(args)?);
         if args.is_empty() {
@@ -190,7 +188,7 @@ impl GroupSeek {
         }
     }
 
-    pub(super) fn parse(args: &mut Args<'_>) -> Result<AnyCommand, ParseError> {
+    pub(super) fn parse(args: &mut Args<'_>) -> Result<Command, ParseError> {
         const OPTIONS: &[&str] = &[
             "FROM",
             "LANES",

@@ -12,7 +12,6 @@ use crate::position::Position;
 
 /// A start of a consumer group for which the server looks up the sequence in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GroupStart {
     /// `FROM TIME`: the first matching event with this timestamp or a later one, in milliseconds since the Unix epoch.
     Time(u64),

@@ -43,7 +43,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             arity: 6,
             summary: "Marks the events of a batch before a sequence as done, and renews the lease if some are left.",
             arguments: &[GROUP, PARTITION, DELIVERY, NEXT],
-            parse_any: Some(EGroup::parse_ack),
+            parse: EGroup::parse_ack,
             ..WRITES
         },
         Spec {
@@ -60,14 +60,14 @@ pub(in crate::command) const SPEC: Spec = Spec {
                 LANES,
                 FILTER,
             ],
-            parse_any: Some(GroupCreate::parse),
+            parse: GroupCreate::parse,
             ..WRITES
         },
         Spec {
             name: "DELETE",
             summary: "Deletes a group with its positions and parked streams.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Delete(parse_group(args)?).into())),
+            parse: |args| Ok(EGroup::Delete(parse_group(args)?).into()),
             ..WRITES
         },
         Spec {
@@ -83,22 +83,22 @@ pub(in crate::command) const SPEC: Spec = Spec {
                 MILLISECONDS,
                 REASON.optional(),
             ],
-            parse_any: Some(EGroup::parse_fail),
+            parse: EGroup::parse_fail,
             ..WRITES
         },
-        Spec { since: READS.since, parse_any: Some(|_| Ok(EGroup::Help.into())), ..HELP },
+        Spec { since: READS.since, parse: |_| Ok(EGroup::Help.into()), ..HELP },
         Spec {
             name: "INFO",
             summary: "Describes a group and its progress in each partition.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Info(parse_group(args)?).into())),
+            parse: |args| Ok(EGroup::Info(parse_group(args)?).into()),
             ..READS
         },
         Spec {
             name: "LIST",
             arity: 2,
             summary: "Lists the groups whose events the user may read.",
-            parse_any: Some(|_| Ok(EGroup::List.into())),
+            parse: |_| Ok(EGroup::List.into()),
             ..READS
         },
         Spec {
@@ -106,14 +106,14 @@ pub(in crate::command) const SPEC: Spec = Spec {
             arity: 7,
             summary: "Ends a delivery at an event that failed, and holds back its stream until RETRY.",
             arguments: &[GROUP, PARTITION, DELIVERY, SEQUENCE, REASON],
-            parse_any: Some(EGroup::parse_park),
+            parse: EGroup::parse_park,
             ..WRITES
         },
         Spec {
             name: "PARKED",
             summary: "Lists the parked streams of a group.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Parked(parse_group(args)?).into())),
+            parse: |args| Ok(EGroup::Parked(parse_group(args)?).into()),
             ..READS
         },
         Spec {
@@ -130,7 +130,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
                 WHOLE,
                 FIELDS,
             ],
-            parse_any: Some(GroupRead::parse),
+            parse: GroupRead::parse,
             ..WRITES
         },
         Spec {
@@ -138,14 +138,14 @@ pub(in crate::command) const SPEC: Spec = Spec {
             arity: 6,
             summary: "Marks the events of a batch before a sequence as done, and gives the others back.",
             arguments: &[GROUP, PARTITION, DELIVERY, NEXT],
-            parse_any: Some(EGroup::parse_release),
+            parse: EGroup::parse_release,
             ..WRITES
         },
         Spec {
             name: "RESUME",
             summary: "Ends the waits of a group after a crash or a FAIL.",
             arguments: &[GROUP],
-            parse_any: Some(|args| Ok(EGroup::Resume(parse_group(args)?).into())),
+            parse: |args| Ok(EGroup::Resume(parse_group(args)?).into()),
             ..ADMIN
         },
         Spec {
@@ -164,7 +164,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
                 )
                 .optional(),
             ],
-            parse_any: Some(EGroup::parse_retry),
+            parse: EGroup::parse_retry,
             ..WRITES
         },
         Spec {
@@ -183,7 +183,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
                 Argument::token("ALL", "all").optional(),
                 FILTER,
             ],
-            parse_any: Some(GroupSeek::parse),
+            parse: GroupSeek::parse,
             ..ADMIN
         },
         Spec {
@@ -192,7 +192,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             since: "0.8.0",
             summary: "Marks the next event of a lane or of a parked stream as done, without delivering it.",
             arguments: &[GROUP, PARTITION, SEQUENCE],
-            parse_any: Some(EGroup::parse_skip),
+            parse: EGroup::parse_skip,
             ..ADMIN
         },
         Spec {
@@ -211,7 +211,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
                     Kind::OneOf(&[Argument::token("YES", "yes"), Argument::token("NO", "no")]),
                 ),
             ],
-            parse_any: Some(GroupUpdate::parse),
+            parse: GroupUpdate::parse,
             ..ADMIN
         },
         Spec {
@@ -220,7 +220,7 @@ pub(in crate::command) const SPEC: Spec = Spec {
             also_in: &["blocking"],
             summary: "Waits until a group has finished an event.",
             arguments: &[GROUP, PARTITION, SEQUENCE, MILLISECONDS],
-            parse_any: Some(EGroup::parse_wait),
+            parse: EGroup::parse_wait,
             ..READS
         },
     ],

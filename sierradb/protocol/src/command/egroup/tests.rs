@@ -1,8 +1,8 @@
-use crate::command::AnyCommand;
+use crate::command::Command;
 
-fn parse(line: &str) -> Result<AnyCommand, String> {
+fn parse(line: &str) -> Result<Command, String> {
     let args: Vec<_> = line.split(' ').map(|it| bytes::Bytes::from(it.to_owned())).collect();
-    AnyCommand::from_args(&args).map_err(|error| error.to_string())
+    Command::from_args(&args).map_err(|error| error.to_string())
 }
 
 #[test]

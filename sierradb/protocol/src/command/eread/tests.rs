@@ -2,9 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::command::test_support::*;
-use crate::command::{AnyCommand, EAll, EAllOrdered, EStreams};
+use crate::command::{EAll, EStreams};
 use crate::cursor::Cursor;
-use crate::partition::PartitionSet;
 
 fn eread(line: &str) -> ERead {
     let Command::ERead(command) = parsed(line) else { panic!("{line}") };
@@ -14,27 +13,27 @@ fn eread(line: &str) -> ERead {
 #[test]
 fn streams_are_read_from_version_0_by_default() {
     let read = eread("EREAD STREAMS a b COUNT 5 BYTES 100 BLOCK 0");
-    let ReadSources::Streams(streams) = &read.sources else { panic!("{read:?}") };
-    assert_eq!((streams.sources.len(), streams.from.otherwise()), (2, Some(0)));
+    let ReadSources::Streams { sources, from } = &read.sources else { panic!("{read:?}") };
+    assert_eq!((sources.len(), from.otherwise()), (2, Some(0)));
     assert_eq!((read.count, read.bytes, read.block_ms), (Some(5), Some(100), Some(0)));
     assert_eq!(eread("EREAD STREAMS a").count(), u64::MAX);
     let read = eread("EREAD STREAMS a b BLOCK 10 FROM MAP a=3 b=4 COUNT 1");
-    let ReadSources::Streams(streams) = read.sources else { panic!("streams") };
-    let starts: Vec<_> = streams.starts().map(|(_, start)| start).collect();
+    let ReadSources::Streams { sources, from } = read.sources else { panic!("streams") };
+    let starts: Vec<_> = from.stream_starts(&sources).map(|(_, start)| start).collect();
     assert_eq!(starts, [Some(3), Some(4)]);
     let read = eread("EREAD STREAMS a FROM LATEST BLOCK 10");
-    let ReadSources::Streams(streams) = read.sources else { panic!("streams") };
-    assert_eq!(streams.from, FollowFrom::Latest);
+    let ReadSources::Streams { from, .. } = read.sources else { panic!("streams") };
+    assert_eq!(from, FollowFrom::Latest);
 }
 
 #[test]
 fn eread_selects_partitions_like_epsub() {
     let read = eread("eread partitions 0-3,7 from map 1=5 default 2 count 9");
-    let ReadSources::Partitions(partitions) = read.sources else { panic!("partitions") };
-    let starts = partitions.starts(32).unwrap();
+    let ReadSources::Partitions { partitions, from } = read.sources else { panic!("partitions") };
+    let starts = from.partition_starts(&partitions, 32).unwrap();
     let next: Vec<_> = starts.iter().map(|(_, next)| next.unwrap()).collect();
     assert_eq!(next, [2, 5, 2, 2, 2]);
-    assert_eq!(partitions.partitions, PartitionSet::from_word(b"0-3,7").unwrap());
+    assert_eq!(partitions, PartitionSet::from_word(b"0-3,7").unwrap());
 }
 
 #[test]
@@ -86,13 +85,12 @@ fn eread_eall_and_estreams_parse_errors_identify_the_invalid_argument() {
 
 #[test]
 fn eall_accepts_the_ordered_option_before_or_after_count() {
-    let all = EAll { cursor: Cursor::default(), count: Some(5) };
-    let ordered = AnyCommand::EAllOrdered(EAllOrdered::new(all.clone()));
-    assert_eq!(parsed_any("EALL 0 ORDERED COUNT 5"), ordered);
-    assert_eq!(parsed_any("eall 0 count 5 ordered"), ordered);
+    let all = EAll { count: Some(5), ..EAll::default() };
+    let ordered = Command::EAll(EAll { is_ordered: true, ..all.clone() });
+    assert_eq!(parsed("EALL 0 ORDERED COUNT 5"), ordered);
+    assert_eq!(parsed("eall 0 count 5 ordered"), ordered);
     assert!(ordered.spec().may_be_repeated());
-    assert_eq!(parsed_any("EALL 0 COUNT 5"), AnyCommand::Base(Command::EAll(all)));
-    assert_eq!(refused("EALL 0 ORDERED"), "ERR syntax error");
+    assert_eq!(parsed("EALL 0 COUNT 5"), Command::EAll(all));
 }
 
 proptest! {
@@ -100,6 +98,7 @@ proptest! {
     #[test]
     fn eall_estreams_and_eread_round_trip(
         turn: u16,
+        is_ordered: bool,
         next in prop::collection::vec(any::<u64>(), 0..4),
         count in prop::option::of(any::<u64>()),
         bytes in prop::option::of(any::<u64>()),
@@ -109,13 +108,10 @@ proptest! {
     ) {
         let turn = if next.is_empty() { 0 } else { turn };
         let cursor = Cursor { turn, next };
-        assert_round_trip(&Command::EAll(EAll { cursor: cursor.clone(), count }));
-        let ordered = AnyCommand::EAllOrdered(EAllOrdered::new(EAll { cursor: cursor.clone(), count }));
-        prop_assert_eq!(AnyCommand::from_args(&ordered.to_args()), Ok(ordered));
+        assert_round_trip(&Command::EAll(EAll { cursor: cursor.clone(), count, is_ordered, ..EAll::default() }));
         assert_round_trip(&Command::EStreams(EStreams { cursor, prefix, count }));
-        let Command::ESub(mut streams) = parsed("ESUB a b") else { panic!("ESUB") };
-        streams.from = from;
-        let sources = ReadSources::Streams(streams);
-        assert_round_trip(&Command::ERead(ERead { sources, count, bytes, block_ms }));
+        let Command::ESub(streams) = parsed("ESUB a b") else { panic!("ESUB") };
+        let sources = ReadSources::Streams { sources: streams.sources, from };
+        assert_round_trip(&Command::ERead(ERead { count, bytes, block_ms, ..ERead::new(sources) }));
     }
 }

@@ -24,7 +24,7 @@ fn documented_read_examples_parse() {
     assert_eq!(escan(&line).partition_key, Some(key));
     escan(&format!("ESCAN s 0 + COUNT 5 PARTITION_KEY {KEY}"));
 
-    assert_eq!(parsed(&format!("EGET {KEY}")), Command::EGet(EGet { event_id: key }));
+    assert_eq!(parsed(&format!("EGET {KEY}")), Command::EGet(EGet::new(key)));
     match parsed("EPSCAN 42 100 200 COUNT 50") {
         Command::EPScan(command) => {
             assert_eq!(command.partition, PartitionSelector::from(42));
@@ -144,14 +144,14 @@ fn omitted_range_bounds_default_to_the_first_and_last_event() {
 fn the_fields_option_is_accepted_in_any_position() {
     let fields = FieldList::new(EventField::Payload).with(EventField::PartitionKey);
     let scan = escan(&format!("ESCAN s - + PARTITION_KEY {KEY} COUNT 5 REV"));
-    let expected = AnyCommand::EScanFields(EScanFields::new(scan, fields));
+    let expected = Command::EScan(EScan { fields: Some(fields), ..scan });
     for line in [
         format!("ESCAN s - + PARTITION_KEY {KEY} COUNT 5 REV FIELDS 2 payload partition_key"),
         format!("ESCAN s fields 2 payload partition_key partition_key {KEY} count 5 rev"),
         format!("ESCAN s - FIELDS 2 payload partition_key REV COUNT 5 PARTITION_KEY {KEY}"),
         format!("ESCAN s + - COUNT 5 FIELDS 2 payload partition_key PARTITION_KEY {KEY}"),
     ] {
-        assert_eq!(parsed_any(&line), expected, "{line}");
+        assert_eq!(parsed(&line), expected, "{line}");
     }
     assert_eq!(escan("ESCAN FIELDS").stream_id.as_str(), "FIELDS");
 }
@@ -221,6 +221,7 @@ proptest! {
         count in prop::option::of(any::<u64>()),
         is_reversed: bool,
         event_id in any_uuid(),
+        with_position: bool,
         fields in any_fields(),
     ) {
         let id = stream_id.clone();
@@ -230,13 +231,13 @@ proptest! {
             is_reversed,
             partition_key,
             count,
+            fields: None,
         };
-        let with_fields = AnyCommand::EScanFields(EScanFields::new(scan.clone(), fields));
-        prop_assert_eq!(AnyCommand::from_args(&with_fields.to_args()), Ok(with_fields.clone()));
+        assert_round_trip(&Command::EScan(EScan { fields: Some(fields), ..scan.clone() }));
         assert_round_trip(&Command::EScan(scan));
         assert_round_trip(&Command::EPScan(EPScan { partition, range, is_reversed, count }));
         assert_round_trip(&Command::ESVer(ESVer { stream_id: id, partition_key }));
         assert_round_trip(&Command::EPSeq(EPSeq { partition }));
-        assert_round_trip(&Command::EGet(EGet { event_id }));
+        assert_round_trip(&Command::EGet(EGet { event_id, with_position }));
     }
 }

@@ -20,11 +20,15 @@ fn names(command: &ESub) -> Vec<&str> {
 }
 
 fn starts(command: &ESub) -> Vec<(&str, Option<u64>)> {
-    command.starts().map(|(source, at)| (source.stream_id.as_str(), at)).collect()
+    command
+        .from
+        .stream_starts(&command.sources)
+        .map(|(source, at)| (source.stream_id.as_str(), at))
+        .collect()
 }
 
 fn partition_starts(command: &EPSub) -> Vec<(u16, Option<u64>)> {
-    let starts = command.starts(32).unwrap();
+    let starts = command.from.partition_starts(&command.partitions, 32).unwrap();
     starts.into_iter().map(|(id, at)| (id.get(), at)).collect()
 }
 
@@ -112,7 +116,8 @@ fn from_map_entries_are_split_at_the_last_equals_sign() {
 
 #[test]
 fn epsub_rejects_a_start_position_for_a_nonexistent_partition() {
-    let refused = epsub("EPSUB 1 FROM MAP 42=0").starts(32).unwrap_err();
+    let command = epsub("EPSUB 1 FROM MAP 42=0");
+    let refused = command.from.partition_starts(&command.partitions, 32).unwrap_err();
     let text = "partition 42 does not exist: this database has partitions 0 to 31";
     assert_eq!(refused.to_string(), text);
 }
@@ -233,10 +238,9 @@ fn any_epsub() -> impl Strategy<Value = EPSub> {
     let key = PartitionSelector::from(Uuid::from_u128(7));
     let from = any_from(vec![PartitionSelector::from(3), key]);
     (set, from, any_window(), any_push()).prop_map(|(partitions, from, window, push)| EPSub {
-        partitions,
-        from,
         window,
         push,
+        ..EPSub::new(partitions, from)
     })
 }
 

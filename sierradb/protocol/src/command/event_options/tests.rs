@@ -6,6 +6,7 @@ use super::*;
 use crate::command::table::Command;
 use crate::command::test_support::*;
 use crate::command::{EAppend, EMAppend};
+use crate::key::KeyRule;
 use crate::request::{Request, Span};
 
 fn eappend(line: &str) -> EAppend {
@@ -71,7 +72,7 @@ fn parsing_does_not_copy_the_payload() {
     let request = Bytes::from(b"EAPPEND s E PAYLOAD 12345".to_vec());
     let spans =
         [0..7, 8..9, 10..11, 12..19, 20..25].map(|Range { start, end }| Span { start, end });
-    match Command::parse(&Request::new(&request, &spans)).unwrap() {
+    match Command::parse(&Request::new(&request, &spans), KeyRule::default()).unwrap() {
         Command::EAppend(command) => {
             assert_eq!(command.event.payload.as_ptr(), request[20..].as_ptr());
         }

@@ -7,8 +7,8 @@ use crate::stream_id::EventName;
 use crate::version::ExpectedVersion;
 
 fn ewrite(options: &str) -> EWrite {
-    match parsed_any(&format!("EWRITE {options}")) {
-        AnyCommand::EWrite(write) => write,
+    match parsed(&format!("EWRITE {options}")) {
+        Command::EWrite(write) => write,
         other => panic!("{other:?}"),
     }
 }
@@ -166,7 +166,7 @@ proptest! {
         conditions in prop::collection::vec(any_condition(), 0..4),
         events in prop::collection::vec(any_event(), 1..4),
     ) {
-        let command = AnyCommand::EWrite(EWrite::new(write_id, key, conditions, events));
-        prop_assert_eq!(AnyCommand::from_args(&command.to_args()), Ok(command));
+        let command = Command::EWrite(EWrite::new(write_id, key, conditions, events));
+        prop_assert_eq!(Command::from_args(&command.to_args()), Ok(command));
     }
 }

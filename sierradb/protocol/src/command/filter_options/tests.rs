@@ -2,10 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::command::test_support::*;
-use crate::command::{
-    AnyCommand, EAll, EAllFiltered, EPSubFiltered, EReadFiltered, FilteredSources,
-};
-use crate::cursor::Cursor;
+use crate::command::{Command, EAll, EPSub, ERead, ReadSources};
 use crate::key::Key;
 use crate::stream_id::StreamId;
 
@@ -20,10 +17,10 @@ const STARTS: [&str; 6] = [
 ];
 
 fn filter_of(line: &str) -> Filter {
-    match parsed_any(line) {
-        AnyCommand::EReadFiltered(it) => it.filter,
-        AnyCommand::EAllFiltered(it) => it.filter,
-        AnyCommand::EPSubFiltered(it) => it.filter,
+    match parsed(line) {
+        Command::ERead(it) => it.filter,
+        Command::EAll(it) => it.filter,
+        Command::EPSub(it) => it.filter,
         other => panic!("{other:?}"),
     }
 }
@@ -42,12 +39,36 @@ fn eread_eall_and_epsub_parse_filters_identically() {
 }
 
 #[test]
-fn unfiltered_read_parses_to_the_base_command_variant() {
-    for line in ["EREAD PARTITIONS * BYTES 1 BLOCK 1", "EALL 0 COUNT 1", "EPSUB * WINDOW 1"] {
-        assert!(parsed_any(line).as_base().is_some(), "{line}");
+fn a_read_is_a_search_only_if_an_option_requires_it() {
+    let is_search = |line| match parsed(line) {
+        Command::ERead(it) => it.is_search(),
+        Command::EAll(it) => it.is_search(),
+        other => panic!("{other:?}"),
+    };
+    for line in [
+        "EREAD PARTITIONS * BYTES 1 BLOCK 1",
+        "EALL 0 COUNT 1",
+        "EALL LATEST ORDERED BYTES 1 BLOCK 0",
+    ] {
+        assert!(!is_search(line), "{line}");
+    }
+    for line in [
+        "EREAD KEY a",
+        "EREAD PARTITIONS * TAG a",
+        "EALL 0 BYTES 1",
+        "EALL 0 BLOCK 0",
+        "EALL LATEST",
+        "EALL 0 ORDERED TAG a",
+        "EALL 0 ORDERED WHOLE",
+        "EALL 0 ORDERED REV",
+    ] {
+        assert!(is_search(line), "{line}");
     }
     assert!(filter_of("EALL 0 BYTES 1").is_empty() && filter_of("EALL 0 BLOCK 0").is_empty());
-    // In a list of streams, filter keywords such as `NAME` are parsed as stream ids.
+}
+
+#[test]
+fn filter_keywords_are_stream_ids_in_a_list_of_streams() {
     for line in ["EREAD STREAMS a NAME TAG OR", "ESUB a NAME TAG OR"] {
         assert_eq!(parsed(line).to_args().get(..5), words(line).get(..5));
     }
@@ -55,18 +76,18 @@ fn unfiltered_read_parses_to_the_base_command_variant() {
 
 #[test]
 fn eread_by_key_starts_at_sequence_0_by_default() {
-    let sources = |line: &str| match parsed_any(line) {
-        AnyCommand::EReadFiltered(read) => read.sources,
+    let sources = |line: &str| match parsed(line) {
+        Command::ERead(read) => read.sources,
         other => panic!("{other:?}"),
     };
-    let named = |from| FilteredSources::Key { key: Key::Name(StreamId::new("7").unwrap()), from };
+    let named = |from| ReadSources::Key { key: Key::Name(StreamId::new("7").unwrap()), from };
     assert_eq!(sources("EREAD KEY 7"), named(Some(0)));
     assert_eq!(sources("EREAD KEY 7 COUNT 1 FROM 812"), named(Some(812)));
     assert_eq!(sources("eread key 7 from latest"), named(None));
     let key = Key::Uuid(KEY.parse().unwrap());
     assert_eq!(
         sources(&format!("EREAD PARTITION_KEY {KEY}")),
-        FilteredSources::Key { key, from: Some(0) }
+        ReadSources::Key { key, from: Some(0) }
     );
 }
 
@@ -95,7 +116,7 @@ fn invalid_filter_is_rejected_with_a_specific_error() {
     }
     let mut request = words("EALL 0 NAME");
     request.push(Bytes::from_static(b"\xff"));
-    let error = AnyCommand::from_args(&request);
+    let error = Command::from_args(&request);
     assert!(matches!(error, Err(ParseError::Filter(FilterError::Value { word: "NAME", .. }))));
 }
 
@@ -158,18 +179,17 @@ proptest! {
         is_ordered: bool,
         start in prop::sample::select(vec!["", "FROM 0", "FROM MAP 1=2", "FROM MAP 1=2 DEFAULT 3"]),
     ) {
-        let crate::Command::EPSub(partitions) = parsed(&format!("EPSUB 1-3 {start}")) else { panic!("EPSUB") };
+        let Command::EPSub(epsub) = parsed(&format!("EPSUB 1-3 {start}")) else { panic!("EPSUB") };
         let read = |sources| {
-            AnyCommand::EReadFiltered(EReadFiltered { count, bytes, block_ms, ..EReadFiltered::new(sources, filter.clone()) })
+            Command::ERead(ERead { filter: filter.clone(), count, bytes, block_ms, ..ERead::new(sources) })
         };
-        let all = EAll { cursor: Cursor::default(), count };
         for command in [
-            read(FilteredSources::Key { key, from }),
-            read(FilteredSources::Partitions(partitions.clone())),
-            AnyCommand::EPSubFiltered(EPSubFiltered::new(partitions, filter.clone())),
-            AnyCommand::EAllFiltered(EAllFiltered { is_ordered, bytes, block_ms, ..EAllFiltered::new(all, filter.clone()) }),
+            read(ReadSources::Key { key, from }),
+            read(ReadSources::Partitions { partitions: epsub.partitions.clone(), from: epsub.from.clone() }),
+            Command::EPSub(EPSub { filter: filter.clone(), ..epsub }),
+            Command::EAll(EAll { filter: filter.clone(), count, is_ordered, bytes, block_ms, ..EAll::default() }),
         ] {
-            prop_assert_eq!(AnyCommand::from_args(&command.to_args()), Ok(command));
+            prop_assert_eq!(Command::from_args(&command.to_args()), Ok(command));
         }
     }
 }

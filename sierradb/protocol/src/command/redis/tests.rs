@@ -256,6 +256,7 @@ proptest! {
             version: Some(RespVersion::V3),
             auth: Some(auth.clone()),
             name: Some(Bytes::from(name)),
+            ..Hello::default()
         };
         assert_round_trip(&Command::Hello(hello));
         assert_round_trip(&Command::Auth(auth));

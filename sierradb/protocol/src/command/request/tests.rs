@@ -43,8 +43,8 @@ proptest! {
         let name = crate::command::table::COMMANDS[name].name;
         let mut words = vec![Bytes::from_static(name.as_bytes())];
         words.extend(noise);
-        match AnyCommand::from_args(&words) {
-            Ok(command) => prop_assert_eq!(AnyCommand::from_args(&command.to_args()), Ok(command)),
+        match Command::from_args(&words) {
+            Ok(command) => prop_assert_eq!(Command::from_args(&command.to_args()), Ok(command)),
             Err(error) => prop_assert!(!error.to_string().is_empty()),
         }
     }
@@ -96,27 +96,34 @@ fn any_word() -> impl Strategy<Value = Bytes> {
 }
 
 #[test]
-fn requests_outside_the_frozen_command_enum_round_trip_only_as_any_command() {
+fn requests_round_trip_and_their_debug_output_has_no_password() {
     use crate::command::Entry;
-    use crate::command::test_support::{KEY, parsed_any, words};
 
     let hello = format!("HELLO 3 AUTH ann hush SETNAME n DATABASE_ID {KEY}");
-    let added = [
+    let rows = [
         ("ACL SHARE", "acl|share"),
         ("ACL GENPASS 5", "acl|genpass"),
         ("ACL DRYRUN ann AUTH hush", "acl|dryrun"),
         (&hello, "hello"),
         (&format!("{hello} LAYOUT"), "hello"),
         ("HELLO 2 LAYOUT", "hello"),
+        ("CLIENT ORDERED on", "client|ordered"),
+        ("EBACKUP MOMENT", "ebackup|moment"),
+        ("EBACKUP MOMENT NOPAUSE", "ebackup|moment"),
+        (&format!("EBACKUP DONE {KEY} 5 FOLLOW"), "ebackup|done"),
+        ("EBACKUP FORGET", "ebackup|forget"),
         ("ESCAN s - + FIELDS 2 payload event_id", "escan"),
     ];
-    for (line, name) in added {
-        let command = parsed_any(line);
+    for (line, name) in rows {
+        let command = parsed(line);
         assert_eq!(command.to_args(), words(line));
-        assert_eq!(Entry::of_any(&command).name(), name);
+        assert_eq!(Entry::of(&command).name(), name);
         assert!(!format!("{command:?}").contains("hush"));
-        assert_eq!(Command::from_args(&words(line)), Err(ParseError::Syntax));
     }
-    assert!(parsed_any("HELLO 3 SETNAME n").as_base().is_some());
-    assert_eq!(size_of::<AnyCommand>(), size_of::<Command>(), "every request is moved as this");
+}
+
+#[test]
+fn no_command_is_larger_than_an_append() {
+    let append = size_of::<crate::command::EAppend>();
+    assert_eq!(size_of::<Command>(), append, "every request is moved as this, so box larger ones");
 }

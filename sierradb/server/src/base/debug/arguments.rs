@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use sierradb_protocol::KeyRule;
-use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind};
+use sierradb_protocol::command::{Argument, ArgumentKind, Command};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,7 +33,7 @@ enum LoggedArgument<'a> {
 }
 
 /// Adds the fields `subcommand` and `args` to `line`, or `omitted` with the reason why there are no arguments.
-pub(crate) fn put_arguments(line: &mut JsonLine, command: &AnyCommand, rule: KeyRule) {
+pub(crate) fn put_arguments(line: &mut JsonLine, command: &Command, rule: KeyRule) {
     let (spec, words) = (command.spec(), command.to_args());
     let subcommand = words.get(1).and_then(|word| spec.subcommand(word));
     if let Some(subcommand) = subcommand {

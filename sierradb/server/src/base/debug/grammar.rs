@@ -1,6 +1,6 @@
 //! Matches the words of a valid request against its grammar in the command table.
 //!
-//! The words must come from `AnyCommand::to_args`, which writes keywords in upper case. The parser has already validated
+//! The words must come from `Command::to_args`, which writes keywords in upper case. The parser has already validated
 //! them, so the matcher only has to tell keywords from values. Like the parsers, it takes adjacent options in any order
 //! and never backtracks, so its time is linear in the number of words.
 

@@ -24,8 +24,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use sierradb_io::{Io, site};
 use sierradb_protocol::command::{
-    AnyCommand, EPScan, EPSeek, EPSeq, EPSub, EReadFiltered, ESVer, EScan, ESeek, FilteredSources,
-    FollowFrom, PushKind,
+    EPScan, EPSeek, EPSeq, ERead, ESVer, EScan, ESeek, FollowFrom, ReadSources,
 };
 use sierradb_protocol::reply::{
     Event, FoundEvents, ReplyError, TaggedBatch, TaggedEvent, read_position, read_trimmed,
@@ -409,15 +408,12 @@ impl Dumper<'_, '_> {
         partition: PartitionSelector,
         from: u64,
     ) -> Result<Page, DumpError> {
-        let sources = FilteredSources::Partitions(EPSub {
+        let sources = ReadSources::Partitions {
             partitions: PartitionSet::Some(vec![PartitionItem::One(partition)]),
             from: FollowFrom::At(from),
-            window: None,
-            push: PushKind::default(),
-        });
-        let mut read = EReadFiltered::new(sources, self.selector.clone().into());
-        read.count = Some(self.page_events);
-        self.peer.queue_any(&AnyCommand::EReadFiltered(read));
+        };
+        let (filter, count) = (self.selector.clone().into(), Some(self.page_events));
+        self.peer.queue(&Command::ERead(ERead { filter, count, ..ERead::new(sources) }));
         let found = FoundEvents::read(&self.peer.next_reply().await?)?;
         let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
         Ok(Page { events: found.events, next, trimmed: found.trimmed })
@@ -537,10 +533,16 @@ impl Source {
         match self {
             Self::Stream(id, key) => {
                 let (stream_id, partition_key) = (id.clone(), *key);
-                Command::EScan(EScan { stream_id, range, is_reversed, partition_key, count })
+                Command::EScan(EScan {
+                    range,
+                    is_reversed,
+                    partition_key,
+                    count,
+                    ..EScan::new(stream_id)
+                })
             }
             Self::Partition(partition) => {
-                Command::EPScan(EPScan { partition: *partition, range, is_reversed, count })
+                Command::EPScan(EPScan { range, is_reversed, count, ..EPScan::new(*partition) })
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use sierradb_protocol::command::{AnyCommand, AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
+use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
 use sierradb_protocol::reply::{Appended, MultiAppended, ReplyError, TaggedEvent};
 use sierradb_protocol::{
     Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Syntax, Value, quote_word,
@@ -143,7 +143,7 @@ impl VersionPolicy {
         append: &Append,
         streams: &mut StreamStates,
         open: Option<ExpectedVersion>,
-    ) -> Option<AnyCommand> {
+    ) -> Option<Command> {
         let partition_key = append.lines.first()?.partition_key;
         let mut events = Vec::with_capacity(append.lines.len());
         let (mut is_old, mut waits) = (false, false);
@@ -347,18 +347,18 @@ pub(super) fn build_request(
     append: &Append,
     partition_key: Uuid,
     mut events: Vec<AppendEvent>,
-) -> Option<AnyCommand> {
+) -> Option<Command> {
     if append.needs_ewrite() {
         let events = events.into_iter().zip(&append.lines);
         let events = events.map(|(event, line)| WriteEvent::new(event, line.tags.clone()));
         let key = Some(Key::Uuid(partition_key));
-        return Some(AnyCommand::EWrite(EWrite::new(None, key, Vec::new(), events.collect())));
+        return Some(Command::EWrite(EWrite::new(None, key, Vec::new(), events.collect())));
     }
     if events.len() > 1 {
-        return Some(Command::EMAppend(EMAppend { partition_key, events }).into());
+        return Some(Command::EMAppend(EMAppend { partition_key, events }));
     }
     let event = events.pop()?;
-    Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }).into())
+    Some(Command::EAppend(EAppend { partition_key: Some(partition_key), event }))
 }
 
 /// Decodes the partition, the first sequence and the stream versions from the server's reply to `append`.
@@ -435,7 +435,7 @@ mod tests {
             StreamStates::from([((Uuid::nil(), StreamId::new("s").unwrap()), stream)]);
         versions.map(|version| {
             match VersionPolicy::Keep.build_command(&append(version), &mut streams, None)? {
-                AnyCommand::Base(Command::EAppend(one)) => Some(one.event.expected_version),
+                Command::EAppend(one) => Some(one.event.expected_version),
                 other => panic!("{other:?}"),
             }
         })

@@ -341,7 +341,7 @@ impl<'a> ImportWriter<'a> {
                     };
                     if let Some(command) = command {
                         serial.set_next(append, Turn::Wait);
-                        peer.queue_any(&command);
+                        peer.queue(&command);
                         load.add(append);
                         waiting.push_back((append, failure, turn));
                     } else {
@@ -524,7 +524,7 @@ pub(super) async fn fetch_stored_events(
     lines: &[&EventLine],
 ) -> Result<(Vec<Value>, VersionRanges), RespError> {
     let ids = lines.iter().filter_map(|line| line.event.event_id);
-    let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet { event_id })).collect();
+    let questions: Vec<_> = ids.map(|event_id| Command::EGet(EGet::new(event_id))).collect();
     let stored = peer.request_all(&questions).await?;
     let unseen = lines.iter().zip(&stored).filter(|(_, stored)| **stored == Value::Null);
     let streams = unseen.map(|(line, _)| stream_key(line)).collect();

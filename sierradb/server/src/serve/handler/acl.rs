@@ -1,9 +1,7 @@
 //! Handles the `ACL` subcommands, which list and modify users and their permissions.
 
 use bytes::Bytes;
-use sierradb_protocol::command::{
-    ALL_CATEGORIES, Acl, AclDryRun, AclGenPass, AnyCommand, Entry, Spec, table,
-};
+use sierradb_protocol::command::{Acl, CATEGORIES, Command, Entry, Spec, table};
 use sierradb_protocol::{ParseError, Quoted, Refusal, Value};
 
 use crate::serve::handler::Caller;
@@ -27,13 +25,16 @@ pub(crate) fn run(caller: &Caller<'_>, command: Acl) -> Work {
         }
         Acl::Load => return change_users(caller, AclChange::Load),
         Acl::Save => return change_users(caller, AclChange::Write(FileEdit::Save)),
+        Acl::Share => return share(caller),
+        Acl::DryRun { user, request } => dry_run(caller, &user, &request.0),
+        Acl::GenPass { bits } => generate_password(caller, bits),
         Acl::GetUser(name) => {
             Reply::Value(shared.users.get(&name).map_or(Value::Null, |it| describe_user(&it)))
         }
         Acl::List => Reply::Value(texts(shared.users.all().values().map(|user| user.acl_line()))),
         Acl::Users => Reply::Value(texts(shared.users.all().keys())),
         Acl::WhoAmI => Reply::bulk(caller.client.with_attributes(|named| named.user.clone())),
-        Acl::Cat(None) => Reply::Value(texts(ALL_CATEGORIES.iter())),
+        Acl::Cat(None) => Reply::Value(texts(CATEGORIES.iter())),
         Acl::Cat(Some(name)) => list_category(&name),
         Acl::Log(count) => {
             let entries = shared.denials.newest(usize::try_from(count).unwrap_or(usize::MAX));
@@ -64,29 +65,29 @@ fn change_users(caller: &Caller<'_>, change: AclChange) -> Work {
 }
 
 /// Runs `ACL SHARE`. No other request of this connection runs concurrently.
-pub(crate) fn run_share(caller: &Caller<'_>) -> Work {
+fn share(caller: &Caller<'_>) -> Work {
     let shared = share_users(&caller.shared.user_service, caller.client);
     let future = async { shared.await.map_or_else(|it| Refusal::from(it).into(), |()| Reply::OK) };
     Work::Exclusive { future: Box::pin(future) }
 }
 
 /// Runs `ACL GENPASS`, which returns random hexadecimal digits.
-pub(crate) fn generate_password(caller: &Caller<'_>, command: AclGenPass) -> Reply {
-    let mut random = vec![0; usize::from(command.bits.div_ceil(4))];
+fn generate_password(caller: &Caller<'_>, bits: u16) -> Reply {
+    let mut random = vec![0; usize::from(bits.div_ceil(4))];
     caller.shared.io.entropy().fill_secret(&mut random);
     let digits = random.iter().filter_map(|byte| char::from_digit(u32::from(byte % 16), 16));
     Reply::bulk(digits.collect::<String>())
 }
 
 /// Runs `ACL DRYRUN`. As in Redis, a denial is returned as a string, not as an error.
-pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
-    let own = caller.state.user.clone().filter(|it| command.user == it.name.as_bytes());
+fn dry_run(caller: &Caller<'_>, user_name: &[u8], request: &[Bytes]) -> Reply {
+    let own = caller.state.user.clone().filter(|it| user_name == it.name.as_bytes());
     let standing = if own.is_some() { caller.state.standing } else { Standing::Known };
-    let Some(user) = own.or_else(|| caller.shared.users.get(&command.user)) else {
-        return Refusal::NoSuchUser { user: Quoted::new(&command.user) }.into();
+    let Some(user) = own.or_else(|| caller.shared.users.get(user_name)) else {
+        return Refusal::NoSuchUser { user: Quoted::new(user_name) }.into();
     };
-    let name = command.request.first().map_or(b"".as_slice(), |name| name);
-    let verdict = match AnyCommand::from_args(&command.request) {
+    let name = request.first().map_or(b"".as_slice(), |name| name);
+    let verdict = match Command::from_args(request) {
         Ok(request) => {
             permissions::check(&user, &request).and_then(|()| standing.check(&user, &request))
         }
@@ -96,7 +97,7 @@ pub(crate) fn dry_run(caller: &Caller<'_>, command: &AclDryRun) -> Reply {
         Err(error) => {
             // The arguments are invalid, so stream permissions cannot be checked. Report a denial if the user may not
             // run the command at all, and otherwise the parse error.
-            let entry = table::find(name).map(|spec| command_entry(spec, command.request.get(1)));
+            let entry = table::find(name).map(|spec| command_entry(spec, request.get(1)));
             let entry = entry.filter(|_| !matches!(error, ParseError::WrongArity { .. }));
             let check = |it| {
                 permissions::check_command(&user, it)

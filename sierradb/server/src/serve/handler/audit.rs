@@ -4,16 +4,16 @@
 //! `EERASE` and `ACL SETUSER` are logged by their own handlers instead, so that ids and passwords can be left out.
 
 use bytes::Bytes;
-use sierradb_protocol::command::{AnyCommand, Command, ConfigQuery};
+use sierradb_protocol::command::{Command, ConfigQuery};
 
 use super::Caller;
 use crate::base::limits::AUDIT_REQUEST_MAX_BYTES;
 
 #[cold]
-pub(super) fn log(caller: &Caller<'_>, command: &AnyCommand) {
+pub(super) fn log(caller: &Caller<'_>, command: &Command) {
     let words = match command {
         // Log only the setting names of `CONFIG SET`: a value may be a password intended for a Redis setting.
-        AnyCommand::Base(Command::Config(ConfigQuery::Set(settings))) => {
+        Command::Config(ConfigQuery::Set(settings)) => {
             let names = settings.iter().map(|(name, _)| name.clone());
             [Bytes::from_static(b"CONFIG SET")].into_iter().chain(names).collect()
         }

@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use sierradb::Sources;
 use sierradb_io::Io;
-use sierradb_protocol::command::{
-    Channel, EPSub, ESub, FollowFrom, Pattern, PubSub, PushKind, StreamSource, Topic,
-};
+use sierradb_protocol::command::{Channel, FollowFrom, Pattern, PubSub, StreamSource, Topic};
 use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, StreamId, Value};
 
 use crate::base::limits::MAX_SUBSCRIPTIONS;
@@ -74,23 +72,21 @@ fn subscribe_all(caller: &mut Caller<'_>, channels: Vec<(PushFormat, Channel)>) 
     Work::Exclusive { future }
 }
 
-/// Resolves a pub/sub channel to its sources and start positions. It uses the equivalent `ESUB` or `EPSUB`, so that a
+/// Resolves a pub/sub channel to its sources and start positions. It does so as `ESUB` and `EPSUB` do, so that a
 /// channel has the same guarantees as those commands.
 async fn resolve_channel(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
-    let (window, push) = (None, PushKind::default());
     let partitions = match channel.topic {
         Topic::Stream(stream_id, key) => {
             let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
             let partition_key = has_key_option(&channel.name, &stream_id).then_some(key);
-            let sources = vec![StreamSource { stream_id, partition_key }];
-            let command = ESub { sources, from, window, push };
-            return start_positions::resolve_streams(io, database, &command).await;
+            let sources = [StreamSource { stream_id, partition_key }];
+            return start_positions::resolve_streams(io, database, &sources, &from).await;
         }
         Topic::Partition(partition) => PartitionSet::Some(vec![PartitionItem::One(partition)]),
         Topic::All => PartitionSet::All,
     };
     let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
-    start_positions::resolve_partitions(database, &EPSub { partitions, from, window, push }).await
+    start_positions::resolve_partitions(database, &partitions, &from).await
 }
 
 /// Returns whether a stream's channel name has a `partition_key=` option. Without that option, the key in the parsed

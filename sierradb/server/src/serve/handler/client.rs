@@ -36,6 +36,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
         ClientCommand::KillAddress(address) => kill_address(caller, &text(&address)),
         ClientCommand::Kill(filter) => kill(caller, &filter),
         ClientCommand::NoEvict(_) | ClientCommand::NoTouch(_) => Reply::OK,
+        ClientCommand::Ordered(switch) => set_ordered(caller, switch),
         ClientCommand::Reply(asked) => {
             caller.state.replies = match asked {
                 Asked::On => ReplyMode::On,
@@ -49,7 +50,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: ClientCommand) -> Reply {
     }
 }
 
-pub(crate) fn set_ordered(caller: &mut Caller<'_>, switch: Switch) -> Reply {
+fn set_ordered(caller: &mut Caller<'_>, switch: Switch) -> Reply {
     caller.state.append_order = match switch {
         Switch::On if caller.shared.database.node().is_some() => {
             return Refusal::OrderedInCluster.into();

@@ -1,9 +1,6 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
-use sierradb::backup::CutKind;
-use sierradb_protocol::command::{
-    AnyCommand, Command, ConfigQuery, Memory, ModuleQuery, Profile, ReadSources, Scope,
-};
+use sierradb_protocol::command::{Command, ConfigQuery, Memory, ModuleQuery, Profile, Scope};
 use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::base::errors;
@@ -77,7 +74,7 @@ impl Target {
     }
 }
 
-pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
+pub(crate) fn resolve_target(shared: &Shared, command: &Command) -> Target {
     let database = &shared.database;
     let append = |key: AppendKey| {
         let partition = database.partition_of_key(key.partition_key());
@@ -100,8 +97,7 @@ pub(crate) fn resolve_target(shared: &Shared, command: &AnyCommand) -> Target {
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
-pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) -> Work {
+pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
     let refused = |refusal: Refusal| Work::Done(refusal.into());
     if let Target::Refused(refusal) = target {
         return refused(refusal);
@@ -110,56 +106,6 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: AnyCommand, target: Target) 
         super::audit::log(caller, &command);
     }
     routing::count_forwarded(caller.shared, &command, &target);
-    // The `wildcard_enum_match_arm` lint fails if a new `AnyCommand` variant has no arm here.
-    match command {
-        AnyCommand::Base(command) => run_base(caller, command, target),
-        AnyCommand::EScanFields(command) => with_partition(caller, &target, |it, at| {
-            read::escan(it, at, command.scan, Some(command.fields))
-        }),
-        AnyCommand::EGetPositioned(it) => read::eget(caller, it.get, true),
-        AnyCommand::EAllOrdered(command) => paged_read::eall(caller, command.all, true),
-        AnyCommand::EAllFiltered(it) => {
-            paged_read::eall_filtered(caller, it).unwrap_or_else(refused)
-        }
-        AnyCommand::EReadFiltered(it) => {
-            paged_read::eread_filtered(caller, it).unwrap_or_else(refused)
-        }
-        AnyCommand::EPSubFiltered(it) => paged_read::reserve_search(caller, &it.filter)
-            .map_or_else(refused, |search| subscribe::epsub(caller, it.subscription, Some(search))),
-        AnyCommand::EWrite(command) => match target {
-            Target::Append(key, at) => write::run(caller, key, at, command, None),
-            Target::StrictAppend(key, at, lookup) => {
-                write::run(caller, key, at, command, Some(lookup))
-            }
-            Target::Transaction(..)
-            | Target::Read(_)
-            | Target::ReadAny
-            | Target::Nothing
-            | Target::Everything
-            | Target::Refused(_) => target_mismatch("EWRITE"),
-        },
-        AnyCommand::EWritten(command) => ewritten::run(caller, &command).unwrap_or_else(refused),
-        AnyCommand::EGroup(command) => group::run(caller, command, &target),
-        AnyCommand::EErase(_) | AnyCommand::ETrim(_) | AnyCommand::ERetain(_) => {
-            removal::run(caller, command)
-        }
-        AnyCommand::EErasure(_) => removal::run(caller, command),
-        AnyCommand::EBackupCut(_) => ebackup::cut(caller, CutKind::NoPause),
-        AnyCommand::EBackupDone(report) => ebackup::done(caller, report),
-        AnyCommand::EBackupForget(_) => ebackup::forget(caller),
-        AnyCommand::AclDryRun(command) => Work::Done(acl::dry_run(caller, &command)),
-        AnyCommand::AclGenPass(command) => Work::Done(acl::generate_password(caller, command)),
-        AnyCommand::AclShare(_) => acl::run_share(caller),
-        AnyCommand::ClientOrdered(it) => Work::Done(client::set_ordered(caller, it.switch)),
-        AnyCommand::CheckedHello(it) => {
-            system::hello(caller, &it.hello, Some(it.database_id), false)
-        }
-        AnyCommand::LayoutHello(it) => system::hello(caller, &it.hello, it.database_id, true),
-        _ => target_mismatch(command.spec().name),
-    }
-}
-
-fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
     match command {
         Command::EAppend(command) => match &target {
             Target::Append(key, at) => append::eappend(caller, key, *at, command),
@@ -168,14 +114,21 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
         Command::EMAppend(command) => {
             with_partition(caller, &target, |it, at| append::emappend(it, at, command))
         }
+        Command::EWrite(command) => match target {
+            Target::Append(key, at) => write::run(caller, key, at, command, None),
+            Target::StrictAppend(key, at, lookup) => {
+                write::run(caller, key, at, command, Some(lookup))
+            }
+            _ => target_mismatch("EWRITE"),
+        },
+        Command::EWritten(command) => ewritten::run(caller, &command).unwrap_or_else(refused),
+        Command::EGroup(command) => group::run(caller, command, &target),
         Command::Exec => match target {
             Target::Transaction(multi, at) => transaction::execute(caller, *multi, at),
             _ => target_mismatch("EXEC"),
         },
-        Command::EGet(get) => read::eget(caller, get, false),
-        Command::EScan(scan) => {
-            with_partition(caller, &target, |it, at| read::escan(it, at, scan, None))
-        }
+        Command::EGet(get) => read::eget(caller, get),
+        Command::EScan(scan) => with_partition(caller, &target, |it, at| read::escan(it, at, scan)),
         Command::EPScan(scan) => {
             with_partition(caller, &target, |it, at| read::epscan(it, at, scan))
         }
@@ -199,14 +152,8 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
                 stream_info::memory_usage(it, at, stream_id, samples)
             })
         }
-        Command::ERead(read) => {
-            let streams = match &read.sources {
-                ReadSources::Streams(it) => it.sources.len(),
-                ReadSources::Partitions(_) => 0,
-            };
-            caller.shared.stream_lists.reserve(streams, paged_read::eread(caller, read))
-        }
-        Command::EAll(all) => paged_read::eall(caller, all, false),
+        Command::ERead(read) => paged_read::eread(caller, read).unwrap_or_else(refused),
+        Command::EAll(all) => paged_read::eall(caller, all).unwrap_or_else(refused),
         Command::EStreams(streams) => paged_read::estreams(caller, streams),
         Command::Subscribe(channels) => channel::subscribe(caller, channels),
         Command::PSubscribe(globs) => channel::subscribe_patterns(caller, globs),
@@ -215,13 +162,16 @@ fn run_base(caller: &mut Caller<'_>, command: Command, target: Target) -> Work {
             let streams = command.sources.len();
             caller.shared.stream_lists.reserve(streams, subscribe::esub(caller, command))
         }
-        Command::EPSub(command) => subscribe::epsub(caller, command, None),
+        Command::EPSub(command) => subscribe::epsub(caller, command).unwrap_or_else(refused),
+        Command::EErase(_) | Command::EErasure(_) | Command::ETrim(_) | Command::ERetain(_) => {
+            removal::run(caller, command)
+        }
         Command::ECluster(query) => ecluster::run(caller, query),
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),
         Command::Info(sections) => info::info(caller, &sections),
         Command::DbSize => info::db_size(caller),
-        Command::Hello(hello) => system::hello(caller, &hello, None, false),
+        Command::Hello(hello) => system::hello(caller, &hello),
         Command::Auth(auth) => system::auth(caller, &auth),
 
         Command::EAck(command) => Work::Done(subscribe::acknowledge(caller, command)),

@@ -7,7 +7,7 @@ use sierradb::Feature;
 use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Origin};
 use sierradb_cluster::EnableError;
 use sierradb_net::Dialect;
-use sierradb_protocol::command::{EBackup, EBackupDone};
+use sierradb_protocol::command::EBackup;
 use sierradb_protocol::{Refusal, Sink, Value};
 
 use crate::base::compute::offload;
@@ -24,7 +24,21 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
     let store = caller.shared.database.clone();
     let future: sierradb_io::Fut<'static, Reply> = match command {
         EBackup::Help => return Work::Done(Reply::Help("EBACKUP")),
-        EBackup::Moment => return cut(caller, CutKind::Snapshot),
+        EBackup::Moment { no_pause: false } => return cut(caller, CutKind::Snapshot),
+        EBackup::Moment { no_pause: true } => return cut(caller, CutKind::NoPause),
+        EBackup::Done { database, .. } if database != store.database_id() => {
+            return Work::Done(
+                Refusal::WrongDatabaseId { expected: database, found: store.database_id() }.into(),
+            );
+        }
+        EBackup::Done { time_ms, is_following, .. } => {
+            store.local().report_backup(time_ms, is_following);
+            return publish_last_backups(caller);
+        }
+        EBackup::Forget => {
+            store.local().forget_backups();
+            return publish_last_backups(caller);
+        }
         EBackup::Read { bucket, .. } if bucket >= store.bucket_count() => {
             let rule =
                 format!("bucket {bucket} does not exist: bucket.count is {}", store.bucket_count());
@@ -42,7 +56,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
 }
 
 /// Runs `EBACKUP MOMENT`, with or without `NOPAUSE`.
-pub(crate) fn cut(caller: &Caller<'_>, kind: CutKind) -> Work {
+fn cut(caller: &Caller<'_>, kind: CutKind) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
         users::sync_task::flush_to_log(&shared.user_service).await;
@@ -52,20 +66,6 @@ pub(crate) fn cut(caller: &Caller<'_>, kind: CutKind) -> Work {
         cut.map_or_else(error_reply, |it| cut_reply(&it, backups))
     });
     Work::Read { future, partition: None }
-}
-
-pub(crate) fn done(caller: &Caller<'_>, report: EBackupDone) -> Work {
-    let found = caller.shared.database.database_id();
-    if report.database != found {
-        return Work::Done(Refusal::WrongDatabaseId { expected: report.database, found }.into());
-    }
-    caller.shared.database.local().report_backup(report.time_ms, report.is_following);
-    publish_last_backups(caller)
-}
-
-pub(crate) fn forget(caller: &Caller<'_>) -> Work {
-    caller.shared.database.local().forget_backups();
-    publish_last_backups(caller)
 }
 
 fn publish_last_backups(caller: &Caller<'_>) -> Work {

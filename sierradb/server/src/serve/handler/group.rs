@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sierradb_io::Mono;
 use sierradb_net::{Dialect, Encoder};
-use sierradb_protocol::command::{AnyCommand, EGroup};
+use sierradb_protocol::command::{Command, EGroup};
 use sierradb_protocol::{Refusal, Sink};
 
 use super::{Caller, Target};
@@ -143,7 +143,9 @@ impl GroupRequest {
                     streams.iter().for_each(|stream| stream.write_to(sink));
                 }))
             }
-            _ => Err(no_handler_error()),
+            EGroup::Help | EGroup::List | EGroup::Create(_) | EGroup::Delete(_) => {
+                Err(no_handler_error())
+            }
         }
     }
 
@@ -154,7 +156,7 @@ impl GroupRequest {
     /// Checks that the user may read the streams that the group's filter selects, and records a denial in `ACL LOG`.
     fn authorize(&self, group: &Definition) -> Result<(), Refusal> {
         self.check_permission(group).inspect_err(|refusal| {
-            let spec = AnyCommand::from(EGroup::Help).spec();
+            let spec = Command::from(EGroup::Help).spec();
             self.shared.denials.record_request(&self.shared.io, &self.client, spec, refusal);
         })
     }

@@ -1,74 +1,59 @@
-//! Converts each form of `EREAD` and `EALL` to a [`ReadPlan`], and starts `ESTREAMS`.
+//! Converts `EREAD` and `EALL` to a [`ReadPlan`], and starts `ESTREAMS`.
 
 use std::sync::Arc;
 
 use sierradb_net::Dialect;
-use sierradb_protocol::command::{
-    EAll, EAllFiltered, ERead, EReadFiltered, EStreams, FilteredSources, ReadSources,
-};
-use sierradb_protocol::{Filter, Refusal};
+use sierradb_protocol::Refusal;
+use sierradb_protocol::command::{EAll, ERead, EStreams, ReadSources};
 
 use super::Caller;
 use super::budgeted_read::{BudgetedRead, reserve_reply, run_within_budget};
-use crate::base::filter_budget::BudgetedSearch;
 use crate::read::plan::{ReadContext, ReadPlan, ReadStart};
 use crate::read::reply_budget::ReplyBudget;
 use crate::read::{stream_list, unordered};
 use crate::serve::session::{Reply, Work};
 
-pub(super) fn eread(caller: &Caller<'_>, command: ERead) -> Work {
-    let plan =
-        basic_plan(caller, command.count(), command.bytes, ReadStart::Sources(command.sources));
-    start_read(caller, ReadRequest::Events(ReadPlan { block_ms: command.block_ms, ..plan }))
-}
-
-pub(super) fn eread_filtered(caller: &Caller<'_>, command: EReadFiltered) -> Result<Work, Refusal> {
-    let (count, search) = (command.count(), reserve_search(caller, &command.filter)?);
-    let (from, search) = match command.sources {
-        FilteredSources::Partitions(it) => {
-            (ReadStart::Sources(ReadSources::Partitions(it)), search)
+pub(super) fn eread(caller: &Caller<'_>, read: ERead) -> Result<Work, Refusal> {
+    let mut search =
+        read.is_search().then(|| caller.shared.filters.reserve(&read.filter)).transpose()?;
+    let (count, mut stream_count) = (read.count(), 0);
+    let start = match read.sources {
+        ReadSources::Streams { sources, from } => {
+            stream_count = sources.len();
+            ReadStart::Streams { sources, from }
         }
-        FilteredSources::Key { key, from } => {
+        ReadSources::Partitions { partitions, from } => ReadStart::Partitions { partitions, from },
+        ReadSources::Key { key, from } => {
             let key = caller.shared.database.key_rule().resolve(&key);
-            (ReadStart::Key { key: key.uuid(), from }, search.with_key(key))
+            let start = ReadStart::Key { key: key.uuid(), from };
+            search = search.map(|it| it.with_key(key));
+            start
         }
     };
-    let (plan, search) = (basic_plan(caller, count, command.bytes, from), Some(search));
-    let EReadFiltered { block_ms, is_whole, is_reversed, .. } = command;
-    let plan = ReadPlan { search, block_ms, is_whole, is_reversed, ..plan };
-    Ok(start_read(caller, ReadRequest::Events(plan)))
+    let ERead { bytes, block_ms, is_whole, is_reversed, .. } = read;
+    let plan = ReadPlan {
+        search,
+        block_ms,
+        is_whole,
+        is_reversed,
+        ..basic_plan(caller, count, bytes, start)
+    };
+    let work = start_read(caller, ReadRequest::Events(plan));
+    Ok(caller.shared.stream_lists.reserve(stream_count, work))
 }
 
-pub(super) fn eall(caller: &Caller<'_>, all: EAll, is_ordered: bool) -> Work {
+pub(super) fn eall(caller: &Caller<'_>, all: EAll) -> Result<Work, Refusal> {
+    let search = all.is_search().then(|| caller.shared.filters.reserve(&all.filter)).transpose()?;
     let count = all.count();
-    let start = ReadStart::Cursor { cursor: all.cursor, start: None, is_ordered };
-    let plan = basic_plan(caller, count, None, start);
-    start_read(caller, ReadRequest::Events(plan))
-}
-
-pub(super) fn eall_filtered(caller: &Caller<'_>, command: EAllFiltered) -> Result<Work, Refusal> {
-    let EAllFiltered { is_ordered, with_position, is_whole, is_reversed, .. } = command;
-    let EAllFiltered { all, filter, bytes, block_ms, .. } = command;
-    let search = (!is_ordered || is_whole || is_reversed || !filter.is_empty())
-        .then(|| reserve_search(caller, &filter))
-        .transpose()?;
-    let count = all.count();
-    let start = ReadStart::Cursor { cursor: all.cursor, start: command.start, is_ordered };
-    let plan = basic_plan(caller, count, bytes, start);
+    let EAll { is_ordered, block_ms, with_position, is_whole, is_reversed, .. } = all;
+    let start = ReadStart::Cursor { cursor: all.cursor, start: all.start, is_ordered };
+    let plan = basic_plan(caller, count, all.bytes, start);
     let plan = ReadPlan { search, block_ms, with_position, is_whole, is_reversed, ..plan };
     Ok(start_read(caller, ReadRequest::Events(plan)))
 }
 
 pub(super) fn estreams(caller: &Caller<'_>, command: EStreams) -> Work {
     start_read(caller, ReadRequest::Streams(command, caller.state.dialect))
-}
-
-/// Fails if the server's memory budget for filters is exhausted.
-pub(super) fn reserve_search(
-    caller: &Caller<'_>,
-    filter: &Filter,
-) -> Result<BudgetedSearch, Refusal> {
-    caller.shared.filters.reserve(filter)
 }
 
 /// Plans a read that has no filter and does not block.

@@ -27,14 +27,13 @@ use crate::serve::session::{Reply, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
-pub(crate) fn eget(caller: &Caller<'_>, command: EGet, with_position: bool) -> Work {
+pub(crate) fn eget(caller: &Caller<'_>, command: EGet) -> Work {
     let read = EventLookup {
         shared: Arc::clone(caller.shared),
         reader: Arc::clone(caller.reader()),
         client: Arc::clone(caller.client),
         user: caller.state.user.clone(),
         command,
-        with_position,
         dialect: caller.state.dialect,
     };
     let future = Box::pin(run_within_budget(caller.shared.output.clone(), read));
@@ -47,7 +46,6 @@ struct EventLookup {
     client: Arc<Client>,
     user: Option<Arc<User>>,
     command: EGet,
-    with_position: bool,
     dialect: Dialect,
 }
 
@@ -108,7 +106,7 @@ impl EventLookup {
 impl BudgetedRead for EventLookup {
     async fn read(&self, meter: &mut ReplyBudget) -> Reply {
         match self.find().await {
-            Ok(Some(event)) if self.with_position => {
+            Ok(Some(event)) if self.command.with_position => {
                 Box::pin(self.reply_with_position(&event, meter)).await
             }
             Ok(Some(event)) if event.data_len() > UNBUDGETED_OUTPUT_BYTES => {
@@ -125,13 +123,8 @@ impl BudgetedRead for EventLookup {
     }
 }
 
-/// Starts an `ESCAN`. With `fields`, each event in the reply is an array of the selected values instead of a map.
-pub(crate) fn escan(
-    caller: &Caller<'_>,
-    partition: PartitionId,
-    command: EScan,
-    fields: Option<FieldList>,
-) -> Work {
+pub(crate) fn escan(caller: &Caller<'_>, partition: PartitionId, command: EScan) -> Work {
+    let fields = command.fields;
     let range = to_read_range(caller, command.range, command.is_reversed, command.count());
     let dialect = caller.state.dialect;
     let mut meter = ReplyBudget::new(caller.shared.output.clone(), None);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sierradb_protocol::command::{AnyCommand, EErasure, ERetain};
+use sierradb_protocol::command::{Command, EErasure, ERetain};
 use sierradb_protocol::{Refusal, Sink, Value};
 
 use super::Caller;
@@ -13,7 +13,7 @@ use crate::services::removal::{
 };
 use crate::services::users::User;
 
-pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
+pub(super) fn run(caller: &Caller<'_>, command: Command) -> Work {
     let Some(user) = caller.state.user.clone() else {
         return Work::Done(Refusal::NotLoggedIn.into());
     };
@@ -30,26 +30,26 @@ pub(super) fn run(caller: &Caller<'_>, command: AnyCommand) -> Work {
 async fn execute(
     service: &RemovalService,
     user: &User,
-    command: &AnyCommand,
+    command: &Command,
 ) -> Result<Reply, Refusal> {
     match command {
-        AnyCommand::EErase(command) => {
+        Command::EErase(command) => {
             let (erased, keys) = Box::pin(erase::run(service, user, command)).await?;
             Ok(Reply::Value(Value::collect(|sink| erased.write_with_keys(&keys, sink))))
         }
-        AnyCommand::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
-        AnyCommand::EErasure(EErasure::Find { tag, cursor }) => {
+        Command::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
+        Command::EErasure(EErasure::Find { tag, cursor }) => {
             let page = Box::pin(tag_search::run(service, tag, *cursor)).await?;
             Ok(Reply::Value(Value::collect(|sink| page.write_to(sink))))
         }
-        AnyCommand::EErasure(EErasure::List(cursor)) => {
+        Command::EErasure(EErasure::List(cursor)) => {
             let page = Box::pin(history::run(service, *cursor)).await?;
             Ok(Reply::Value(Value::collect(|sink| page.write_to(sink))))
         }
-        AnyCommand::ETrim(command) => {
+        Command::ETrim(command) => {
             Ok(Reply::Position(Some(Box::pin(trim::run(service, user, command)).await?)))
         }
-        AnyCommand::ERetain(command) => Box::pin(run_eretain(service, user, command)).await,
+        Command::ERetain(command) => Box::pin(run_eretain(service, user, command)).await,
         _ => Err(errors::internal("this command removes no events")),
     }
 }
@@ -75,6 +75,5 @@ async fn run_eretain(
                 rules.iter().for_each(|rule| rule.write_to(sink));
             })))
         }
-        _ => Err(errors::internal("this subcommand of ERETAIN has no handler")),
     }
 }

@@ -1,6 +1,6 @@
 //! Tells clients which buckets this node leads, and counts the requests that they send to another node than the leader.
 
-use sierradb_protocol::command::{AnyCommand, Command, EGroup, FilteredSources, ReadSources};
+use sierradb_protocol::command::{Command, EGroup, ReadSources};
 use sierradb_protocol::{Key, PartitionId, Value};
 
 use super::Target;
@@ -23,7 +23,7 @@ pub(super) fn layout_fields(shared: &Shared) -> [(Value, Value); 3] {
 }
 
 /// Counts a request that addresses one partition, if this node does not lead the partition's bucket.
-pub(super) fn count_forwarded(shared: &Shared, command: &AnyCommand, target: &Target) {
+pub(super) fn count_forwarded(shared: &Shared, command: &Command, target: &Target) {
     let store = &shared.database;
     if let Some(node) = store.node()
         && let Some(partition) = single_partition(store, command, target)
@@ -33,7 +33,7 @@ pub(super) fn count_forwarded(shared: &Shared, command: &AnyCommand, target: &Ta
     }
 }
 
-fn single_partition(store: &Store, command: &AnyCommand, target: &Target) -> Option<PartitionId> {
+fn single_partition(store: &Store, command: &Command, target: &Target) -> Option<PartitionId> {
     match target {
         Target::Append(_, at) | Target::StrictAppend(_, at, _) | Target::Read(at) => {
             return Some(*at);
@@ -45,23 +45,22 @@ fn single_partition(store: &Store, command: &AnyCommand, target: &Target) -> Opt
     let rule = store.key_rule();
     let resolve = |key: &Key| rule.resolve(key).uuid();
     let key = match command {
-        AnyCommand::EWritten(it) => it.key.as_ref().map_or_else(|| rule.key_of(b""), resolve),
-        AnyCommand::EReadFiltered(it) => match &it.sources {
-            FilteredSources::Key { key, .. } => resolve(key),
-            FilteredSources::Partitions(_) => return None,
+        Command::EWritten(it) => it.key.as_ref().map_or_else(|| rule.key_of(b""), resolve),
+        Command::ERead(it) => match &it.sources {
+            ReadSources::Key { key, .. } => resolve(key),
+            ReadSources::Partitions { .. } => return None,
+            ReadSources::Streams { sources, .. } => {
+                let [source] = sources.as_slice() else { return None };
+                source.partition_key.unwrap_or_else(|| rule.key_of(source.stream_id.as_bytes()))
+            }
         },
-        AnyCommand::Base(Command::ERead(it)) => {
-            let ReadSources::Streams(streams) = &it.sources else { return None };
-            let [source] = streams.sources.as_slice() else { return None };
-            source.partition_key.unwrap_or_else(|| rule.key_of(source.stream_id.as_bytes()))
-        }
-        AnyCommand::EGroup(
+        Command::EGroup(
             EGroup::Ack { delivery, .. }
             | EGroup::Release { delivery, .. }
             | EGroup::Fail { delivery, .. }
             | EGroup::Park { delivery, .. },
         ) => return Some(delivery.partition),
-        AnyCommand::EGroup(EGroup::Wait { partition, .. }) => return Some(*partition),
+        Command::EGroup(EGroup::Wait { partition, .. }) => return Some(*partition),
         _ => return None,
     };
     Some(store.partition_of_key(key))

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sierradb::{EventRecord, ReadError, ReadRange, Search};
 use sierradb_protocol::command::{
-    AnyCommand, AppendEvent, Command, EErasure, EGroup, EMAppend, ERetain, ESub, EWrite,
-    FilteredSources, ReadSources, StreamList, Topic, looks_like_json,
+    AppendEvent, Command, EErasure, EGroup, EMAppend, ERetain, EWrite, ReadSources, StreamList,
+    StreamSource, Topic, looks_like_json,
 };
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
@@ -46,19 +46,15 @@ pub(crate) struct Suspects {
 impl Suspects {
     /// Returns the suspicious arguments of `command`, or `None` if it has none.
     #[inline]
-    pub(crate) fn of(command: &AnyCommand) -> Option<Box<Self>> {
+    pub(crate) fn of(command: &Command) -> Option<Box<Self>> {
         match command {
-            AnyCommand::Base(Command::EAppend(it))
-                if !looks_like_json(it.event.event_name.as_bytes()) =>
-            {
-                None
-            }
-            AnyCommand::Base(Command::EScan(_)) | AnyCommand::EScanFields(_) => None,
+            Command::EAppend(it) if !looks_like_json(it.event.event_name.as_bytes()) => None,
+            Command::EScan(_) => None,
             _ => Self::collect(command),
         }
     }
 
-    fn collect(command: &AnyCommand) -> Option<Box<Self>> {
+    fn collect(command: &Command) -> Option<Box<Self>> {
         let mut suspects = Self::default();
         suspects.add_command(command);
         let is_clean = suspects.certain.is_none()
@@ -93,43 +89,35 @@ impl Suspects {
         Ok(())
     }
 
-    fn add_command(&mut self, command: &AnyCommand) {
+    fn add_command(&mut self, command: &Command) {
         match command {
-            AnyCommand::Base(command) => self.add_base_command(command),
-            AnyCommand::EWrite(it) => self.add_write(it),
-            AnyCommand::EAllFiltered(it) => self.add_filter(&it.filter, |_, _| false),
-            AnyCommand::EPSubFiltered(it) => self.add_filter(&it.filter, |_, _| false),
-            // A decision reads its key for a tag that users chose, such as `name:ada*`, before it stores that tag.
-            AnyCommand::EReadFiltered(it) => self.add_filter(&it.filter, |option, value| {
-                matches!((option, &it.sources), ("TAG", FilteredSources::Key { .. }))
-                    && matches!(value, [first, .., last, b'*'] if *first != b'*' && !last.is_ascii_punctuation())
-            }),
-            AnyCommand::EGroup(EGroup::Create(it)) => {
+            Command::EAppend(it) => self.add_event_names(std::iter::once(&it.event)),
+Command::EMAppend(it) => self.add_append(it),
+Command::EWrite(it) => self.add_write(it),
+            Command::EAll(it) => self.add_filter(&it.filter, |_, _| false),
+            Command::EPSub(it) => self.add_filter(&it.filter, |_, _| false),
+            Command::ERead(it) => match &it.sources {
+                ReadSources::Streams { sources, .. } => self.add_streams(StreamList::Read, sources),
+                ReadSources::Partitions { .. } => self.add_filter(&it.filter, |_, _| false),
+                // A decision reads its key for a tag that users chose, such as `name:ada*`, before it stores that tag.
+                ReadSources::Key { .. } => self.add_filter(&it.filter, |option, value| {
+                    option == "TAG"
+                        && matches!(value, [first, .., last, b'*'] if *first != b'*' && !last.is_ascii_punctuation())
+                }),
+            },
+            Command::EGroup(EGroup::Create(it)) => {
                 self.group = Some(it.group.clone());
                 self.add_filter(&it.filter, |_, _| false);
             }
-            AnyCommand::EGroup(EGroup::Seek(it)) => self.add_filter(&it.filter, |_, _| false),
-            AnyCommand::ERetain(ERetain::Set(it) | ERetain::DryRun(it)) => {
+            Command::EGroup(EGroup::Seek(it)) => self.add_filter(&it.filter, |_, _| false),
+            Command::ERetain(ERetain::Set(it) | ERetain::DryRun(it)) => {
                 self.add_prefix(&it.prefix.clone().into());
             }
-            AnyCommand::EErasure(EErasure::Find { tag, .. }) => {
+            Command::EErasure(EErasure::Find { tag, .. }) => {
                 self.add_selector(&Selector::new().tag(tag), |_, _| false);
             }
-            _ => {}
-        }
-    }
-
-    fn add_base_command(&mut self, command: &Command) {
-        match command {
-            Command::EAppend(it) => self.add_event_names(std::iter::once(&it.event)),
-            Command::EMAppend(it) => self.add_append(it),
-            Command::ESub(it) => self.add_streams(StreamList::Subscription, it),
-            Command::ERead(it) => {
-                if let ReadSources::Streams(streams) = &it.sources {
-                    self.add_streams(StreamList::Read, streams);
-                }
-            }
-            Command::Subscribe(channels) => {
+            Command::ESub(it) => self.add_streams(StreamList::Subscription, &it.sources),
+Command::Subscribe(channels) => {
                 for channel in channels {
                     if let Topic::Stream(id, key) = &channel.topic {
                         // The parser fills in the key of the whole id, and the database's rule replaces it.
@@ -193,7 +181,7 @@ impl Suspects {
         }
     }
 
-    fn add_streams(&mut self, list: StreamList, ESub { sources, .. }: &ESub) {
+    fn add_streams(&mut self, list: StreamList, sources: &[StreamSource]) {
         for (nth, source) in sources.iter().enumerate() {
             let (id, key) = (&source.stream_id, source.partition_key);
             self.add_stream_pattern(id, key);
@@ -205,7 +193,7 @@ impl Suspects {
             }
         }
         // After an option, the error for that option is the more helpful one.
-        if let ([.., previous, last], true) = (&sources[..], self.streams.is_empty()) {
+        if let ([.., previous, last], true) = (sources, self.streams.is_empty()) {
             let found =
                 list.position_refusal(previous.stream_id.as_bytes(), last.stream_id.as_bytes());
             self.streams.extend(found.map(|it| ((last.stream_id.clone(), last.partition_key), it)));

@@ -3,7 +3,6 @@
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{EAck, EPSub, ESub, EUnsub, PushKind};
 
-use crate::base::filter_budget::BudgetedSearch;
 use crate::base::limits::MAX_SUBSCRIPTIONS;
 use crate::read::start_positions;
 use crate::serve::handler::Caller;
@@ -40,7 +39,9 @@ pub(crate) fn esub(caller: &mut Caller<'_>, command: ESub) -> Work {
 
     let window = Window::new(command.window.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
-        match start_positions::resolve_streams(&io, &database, &command).await {
+        match start_positions::resolve_streams(&io, &database, &command.sources, &command.from)
+            .await
+        {
             Ok(sources) => {
                 Reply::Subscribed(Box::new(PendingSubscription::new(id, sources, window, form)))
             }
@@ -50,21 +51,18 @@ pub(crate) fn esub(caller: &mut Caller<'_>, command: ESub) -> Work {
     Work::Exclusive { future }
 }
 
-/// Runs `EPSUB`. With a `search`, only matching events are sent.
-pub(crate) fn epsub(
-    caller: &mut Caller<'_>,
-    command: EPSub,
-    search: Option<BudgetedSearch>,
-) -> Work {
-    if let Err(refusal) = check_subscription_limit(caller) {
-        return Work::Done(refusal.into());
-    }
+/// Runs `EPSUB`.
+pub(crate) fn epsub(caller: &mut Caller<'_>, command: EPSub) -> Result<Work, Refusal> {
+    let EPSub { partitions, from, filter, .. } = command;
+    let search =
+        (!filter.is_empty()).then(|| caller.shared.filters.reserve(&filter)).transpose()?;
+    check_subscription_limit(caller)?;
     let database = caller.shared.database.clone();
     let id = caller.ids.subscription_id();
     let form = PushFormat::Push(choose_push_kind(caller, command.push));
     let window = Window::new(command.window.map(|limit| u64::from(limit.get())));
     let future = Box::pin(async move {
-        match start_positions::resolve_partitions(&database, &command).await {
+        match start_positions::resolve_partitions(&database, &partitions, &from).await {
             Ok(sources) => {
                 let unfiltered = PendingSubscription::new(id, sources, window, form);
                 Reply::Subscribed(Box::new(PendingSubscription { search, ..unfiltered }))
@@ -72,7 +70,7 @@ pub(crate) fn epsub(
             Err(refusal) => refusal.into(),
         }
     });
-    Work::Exclusive { future }
+    Ok(Work::Exclusive { future })
 }
 
 fn check_subscription_limit(caller: &mut Caller<'_>) -> Result<(), Refusal> {

@@ -8,7 +8,6 @@ use sierradb_net::Dialect;
 use sierradb_protocol::command::{Auth, Hello, RespVersion};
 use sierradb_protocol::reply::HelloReply;
 use sierradb_protocol::{Refusal, Value};
-use uuid::Uuid;
 
 use crate::base::config::DEFAULT_USER;
 use crate::read::plan::ReadContext;
@@ -77,12 +76,7 @@ fn log_in(caller: &mut Caller<'_>, command: &str, auth: &Auth) -> Result<(), Ref
 
 /// Runs `HELLO`, applying all of its options or none. A client that expects another database is disconnected, so that
 /// requests pipelined after `HELLO` do not run.
-pub(crate) fn hello(
-    caller: &mut Caller<'_>,
-    hello: &Hello,
-    expected: Option<Uuid>,
-    with_layout: bool,
-) -> Work {
+pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello) -> Work {
     if let Some(auth) = &hello.auth
         && let Err(refusal) = log_in(caller, "HELLO", auth)
     {
@@ -93,7 +87,7 @@ pub(crate) fn hello(
     };
     let prefixes: Vec<_> = user.prefixes(Access::Read).map(Bytes::copy_from_slice).collect();
     let found = caller.shared.database.database_id();
-    if let Some(expected) = expected.filter(|expected| *expected != found) {
+    if let Some(expected) = hello.database_id.filter(|expected| *expected != found) {
         caller.must_close = true;
         return Work::Done(Refusal::WrongDatabaseId { expected, found }.into());
     }
@@ -124,7 +118,7 @@ pub(crate) fn hello(
     };
     let mut reply = Value::collect(|sink| reply.write_with_database_id(sink, found));
     if let Value::Map(entries) = &mut reply {
-        if with_layout {
+        if hello.with_layout {
             entries.extend(routing::layout_fields(caller.shared));
         }
         if !prefixes.iter().any(Bytes::is_empty) {

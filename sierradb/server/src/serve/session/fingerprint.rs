@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 use foldhash::quality::FixedState;
 use sierradb_protocol::Condition;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Command};
+use sierradb_protocol::command::{AppendEvent, Command};
 
 use crate::base::lost_replies::Fingerprint;
 use crate::serve::handler::Target;
@@ -13,7 +13,7 @@ use crate::serve::handler::Target;
 /// hash of the sender's host.
 pub(super) fn of_append(
     (host, user): (u64, &str),
-    command: &mut AnyCommand,
+    command: &mut Command,
     target: &mut Target,
 ) -> Option<(Fingerprint, usize)> {
     let mut missing_ids = 0;
@@ -38,7 +38,7 @@ pub(super) fn of_append(
         _ => return None,
     };
     hasher.write(key.as_bytes());
-    if let AnyCommand::EWrite(write) = command {
+    if let Command::EWrite(write) = command {
         write.events.iter().for_each(|event| event.tags.hash(&mut hasher));
         for condition in &write.conditions {
             match condition {
@@ -56,17 +56,15 @@ pub(super) fn of_append(
 
 /// Visits the events of an append, unless their ids follow from a write id.
 pub(super) fn for_each_event(
-    command: &mut AnyCommand,
+    command: &mut Command,
     target: &mut Target,
     mut visit: impl FnMut(&mut AppendEvent),
 ) {
     match (command, target) {
         (_, Target::Transaction(multi, _)) => multi.events.iter_mut().for_each(visit),
-        (AnyCommand::Base(Command::EAppend(append)), _) => visit(&mut append.event),
-        (AnyCommand::Base(Command::EMAppend(append)), _) => {
-            append.events.iter_mut().for_each(visit)
-        }
-        (AnyCommand::EWrite(write), _) if write.write_id.is_none() => {
+        (Command::EAppend(append), _) => visit(&mut append.event),
+        (Command::EMAppend(append), _) => append.events.iter_mut().for_each(visit),
+        (Command::EWrite(write), _) if write.write_id.is_none() => {
             write.events.iter_mut().for_each(|it| visit(&mut it.event));
         }
         _ => {}

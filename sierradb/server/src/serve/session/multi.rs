@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
-use sierradb_protocol::command::{AnyCommand, AppendEvent, Command, Spec};
+use sierradb_protocol::command::{AppendEvent, Command, Spec};
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
@@ -42,7 +42,7 @@ pub(crate) enum QueuedKind {
     /// An `EMAPPEND`, with its stream ids in request order.
     Many(Box<[StreamId]>),
     /// A command other than an append, which is stored here and run at `EXEC`.
-    Other(Box<AnyCommand>),
+    Other(Box<Command>),
 }
 
 /// Tracks the append budget that a `MULTI` queue has reserved. Dropping it releases that budget and resets the queue
@@ -62,7 +62,7 @@ impl Multi {
     }
 
     /// Queues a command. A command that cannot be queued aborts the transaction.
-    pub(crate) fn queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
+    pub(crate) fn queue(&mut self, command: Command) -> Result<(), Refusal> {
         if self.error.is_some() {
             return Ok(()); // reply QUEUED as Redis does; EXEC reports the error
         }
@@ -94,17 +94,17 @@ impl Multi {
         !self.queued.iter().any(|queued| matches!(queued.kind, QueuedKind::Other(_)))
     }
 
-    fn try_queue(&mut self, command: AnyCommand) -> Result<(), Refusal> {
+    fn try_queue(&mut self, command: Command) -> Result<(), Refusal> {
         let spec = command.spec();
         let kind = match command {
-            AnyCommand::Base(Command::EAppend(append)) => {
+            Command::EAppend(append) => {
                 let rule = self.place.shared.database.key_rule();
                 let default = || rule.key_of(append.event.stream_id.as_bytes());
                 self.require_same_key(append.partition_key.unwrap_or_else(default))?;
                 self.buffer_events(vec![append.event])?;
                 QueuedKind::One
             }
-            AnyCommand::Base(Command::EMAppend(append)) => {
+            Command::EMAppend(append) => {
                 self.require_same_key(append.partition_key)?;
                 let streams = append.events.iter().map(|event| event.stream_id.detached());
                 let streams = streams.collect();

@@ -12,9 +12,7 @@ use futures_util::FutureExt;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant};
 use sierradb_net::{OutputBuffer, ProtocolError};
-use sierradb_protocol::command::{
-    AnyCommand, ClientCommand, Command, LibraryAttribute, Profile, Spec, table,
-};
+use sierradb_protocol::command::{ClientCommand, Command, LibraryAttribute, Profile, Spec, table};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
@@ -73,19 +71,19 @@ pub(crate) struct Session {
 }
 
 struct OffloadedRequest {
-    command: Fut<'static, Result<AnyCommand, ParseError>>,
+    command: Fut<'static, Result<Command, ParseError>>,
     name: Bytes,
     received: Mono,
 }
 
 struct ScreenedRequest {
-    command: AnyCommand,
+    command: Command,
     verdict: Fut<'static, Result<(), Refusal>>,
     received: Mono,
 }
 
 struct WaitingRequest {
-    command: AnyCommand,
+    command: Command,
     target: Target,
 }
 
@@ -206,12 +204,12 @@ impl Session {
         }
         let rule = self.shared.database.key_rule();
         if request.len() < LONG_REQUEST_WORDS.get() {
-            return self.handle_parsed(AnyCommand::parse_with(request, rule), name, now);
+            return self.handle_parsed(Command::parse(request, rule), name, now);
         }
         let (io, name, request) =
             (self.shared.io.clone(), Bytes::copy_from_slice(name), request.kept());
         let command = async move {
-            offload_blocking(&io, move || AnyCommand::parse_with(&request.request(), rule)).await
+            offload_blocking(&io, move || Command::parse(&request.request(), rule)).await
         };
         self.offloaded = Some(OffloadedRequest { command: Box::pin(command), name, received: now });
     }
@@ -244,10 +242,9 @@ impl Session {
     }
 
     /// Rejects, queues or admits a request after parsing. `name` is its first word.
-    fn handle_parsed(&mut self, command: Result<AnyCommand, ParseError>, name: &[u8], now: Mono) {
+    fn handle_parsed(&mut self, command: Result<Command, ParseError>, name: &[u8], now: Mono) {
         // This precedes the permission check, because libraries ignore a refusal of the command.
-        if let Ok(AnyCommand::Base(Command::Client(ClientCommand::SetInfo { attribute, value }))) =
-            &command
+        if let Ok(Command::Client(ClientCommand::SetInfo { attribute, value })) = &command
             && *attribute == LibraryAttribute::Name
             && !self.shared.config.require_event_id
         {
@@ -287,7 +284,7 @@ impl Session {
 
     /// Starts or queues a valid request that its user may send.
     #[inline]
-    fn admit(&mut self, command: AnyCommand, now: Mono) {
+    fn admit(&mut self, command: Command, now: Mono) {
         // A login is allowed after a refused `MULTI`, because its absence may be the cause.
         if self.state.is_multi_refused
             && !Profile::of(&command).skips_queue
@@ -302,12 +299,10 @@ impl Session {
     }
 
     /// Starts a request, or stores it in `waiting` if earlier requests must finish first.
-    fn start_or_defer(&mut self, command: AnyCommand, now: Mono) {
+    fn start_or_defer(&mut self, command: Command, now: Mono) {
         let target = match command {
-            AnyCommand::Base(Command::Exec) => {
-                handler::transaction::take_exec_target(&mut self.state)
-            }
-            AnyCommand::EWrite(_) => handler::resolve_target(&self.shared, &command)
+            Command::Exec => handler::transaction::take_exec_target(&mut self.state),
+            Command::EWrite(_) => handler::resolve_target(&self.shared, &command)
                 .skip_lookup(&self.shared, |it| self.replies.can_start(DataAccess::Read(it))),
             _ => handler::resolve_target(&self.shared, &command),
         };
@@ -325,7 +320,7 @@ impl Session {
                 || self.replies.has_only_planned_appends())
     }
 
-    fn queue_for_exec(&mut self, command: AnyCommand, now: Mono) {
+    fn queue_for_exec(&mut self, command: Command, now: Mono) {
         let spec = command.spec();
         let line = self.request_log.is_some().then(|| {
             request_log::request_line(&command, &Target::Nothing, self.shared.database.key_rule())
@@ -364,7 +359,7 @@ impl Session {
         error_reply(&self.shared.users.explain(Refusal::NotLoggedIn))
     }
 
-    fn check_allowed(&mut self, command: &AnyCommand) -> Option<Refusal> {
+    fn check_allowed(&mut self, command: &Command) -> Option<Refusal> {
         let spec = command.spec();
         // Record the user of a long-lived request before checking its permissions. A concurrent ACL change then either
         // finds this connection in order to close it, or is visible to the permission check below.
@@ -372,7 +367,7 @@ impl Session {
             self.last_long_lived = Some(self.replies.next_slot_number());
             self.client.with_attributes(|named| {
                 named.long_lived_users.insert(named.user.clone());
-                named.has_subscribed |= !matches!(command, AnyCommand::Base(Command::Multi));
+                named.has_subscribed |= !matches!(command, Command::Multi);
             });
         } else if self.state.multi.is_some() {
             // Keep the transaction's user in `long_lived_users` until this request is answered, so that an ACL change can still
@@ -476,7 +471,7 @@ impl Session {
     }
 
     /// Starts a request that does not conflict with those in flight.
-    fn start_request(&mut self, mut command: AnyCommand, mut target: Target, now: Mono) {
+    fn start_request(&mut self, mut command: Command, mut target: Target, now: Mono) {
         #[cfg(feature = "recompute")]
         self.shared.io.recompute(|_| {
             self.state.check_invariants(&self.shared, &command);
@@ -520,8 +515,7 @@ impl Session {
             let rule = self.shared.database.key_rule();
             journal.record_request(request_log::request_line(&command, &target, rule), now);
         }
-        let sets_replies =
-            matches!(command.as_base(), Some(Command::Client(ClientCommand::Reply(_))));
+        let sets_replies = matches!(command, Command::Client(ClientCommand::Reply(_)));
         let replies_before = self.state.replies;
         let mut caller = Caller {
             shared: &self.shared,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::command::Command;
 
 use super::reply_queue::{ReplyQueue, Work};
 use super::state::SessionState;
@@ -11,7 +11,7 @@ use crate::services::users::permissions;
 
 impl SessionState {
     /// Checks that the current user table allows `command`, which is about to start.
-    pub(super) fn check_invariants(&self, shared: &Shared, command: &AnyCommand) {
+    pub(super) fn check_invariants(&self, shared: &Shared, command: &Command) {
         let is_allowed = self.user.as_ref().map_or(command.spec().runs_before_login(), |user| {
             let is_current =
                 shared.users.get(user.name.as_bytes()).is_some_and(|it| Arc::ptr_eq(&it, user));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use foldhash::quality::FixedState;
 use sierradb::{EventRecord, ReadError, ReadRange, Subject};
 use sierradb_io::{Fut, Mono, site};
-use sierradb_protocol::command::AnyCommand;
+use sierradb_protocol::command::Command;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
 use uuid::Uuid;
 
@@ -163,7 +163,7 @@ impl RepeatTracker {
     pub(super) fn admit(
         &mut self,
         user: &str,
-        (command, target): (&mut AnyCommand, &mut Target),
+        (command, target): (&mut Command, &mut Target),
         ids: &mut IdGenerator,
         slot: u64,
         now: Mono,
@@ -291,7 +291,7 @@ impl RepeatTracker {
     /// new event, as in "switched on, off, and on again".
     fn check_last(
         &self,
-        command: &mut AnyCommand,
+        command: &mut Command,
         target: &mut Target,
         first: &AbandonedId,
     ) -> Option<Fut<'static, ()>> {
@@ -322,7 +322,7 @@ impl RepeatTracker {
         &mut self,
         (request, first): (Fingerprint, AbandonedId),
         count: usize,
-        command: &mut AnyCommand,
+        command: &mut Command,
         target: &mut Target,
         slot: u64,
     ) {

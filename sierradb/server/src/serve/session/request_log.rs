@@ -9,7 +9,7 @@ use std::sync::Arc;
 use sierradb::AppendResult;
 use sierradb_io::Mono;
 use sierradb_net::Dialect;
-use sierradb_protocol::command::{AnyCommand, Spec};
+use sierradb_protocol::command::{Command, Spec};
 use sierradb_protocol::{KeyRule, parse_number};
 
 use crate::base::debug::arguments::put_arguments;
@@ -55,7 +55,7 @@ impl Drop for RequestLogger {
     }
 }
 
-pub(crate) fn request_line(command: &AnyCommand, target: &Target, rule: KeyRule) -> JsonLine {
+pub(crate) fn request_line(command: &Command, target: &Target, rule: KeyRule) -> JsonLine {
     let mut line = JsonLine::new();
     line.text("cmd", command.spec().name);
     if let Target::Append(_, partition)

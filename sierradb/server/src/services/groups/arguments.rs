@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hash;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{EPSub, GroupCreate, PushKind};
+use sierradb_protocol::command::GroupCreate;
 use sierradb_protocol::{NoSuchPartition, PartitionId, PartitionSet, Selector};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -38,8 +38,7 @@ pub(super) fn start_sequences(
     create: &GroupCreate,
     partition_count: u16,
 ) -> Result<Vec<(PartitionId, Option<u64>)>, NoSuchPartition> {
-    let (partitions, from) = (PartitionSet::All, create.from.clone());
-    EPSub { partitions, from, window: None, push: PushKind::default() }.starts(partition_count)
+    create.from.partition_starts(&PartitionSet::All, partition_count)
 }
 
 /// Returns the options in which `create` contradicts `group`. Applications send `EGROUP CREATE` at every start, and an

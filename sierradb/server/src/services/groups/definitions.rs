@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::note::NoteStream;
 use sierradb::{EventRecord, Feature, ReadRange, Search};
-use sierradb_protocol::command::{AnyCommand, EGroup, GroupCreate, GroupRead, GroupStart};
+use sierradb_protocol::command::{Command, EGroup, GroupCreate, GroupRead, GroupStart};
 use sierradb_protocol::{GroupName, PartitionId, Position, Refusal};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -85,7 +85,7 @@ impl CreatedNote {
         let (from_time, from_after) = match create.start {
             Some(GroupStart::Time(ms)) => (Some(ms), None),
             Some(GroupStart::After(position)) => (None, Some(position.to_string())),
-            _ => (None, None),
+            None => (None, None),
         };
         Self { request, from_time, from_after, starts, database_id, ..Self::default() }
     }
@@ -324,13 +324,13 @@ impl Definitions {
 fn encode_request(create: &GroupCreate) -> Vec<String> {
     let mut create = create.clone();
     create.start = None;
-    let request = AnyCommand::from(EGroup::Create(create)).to_args();
+    let request = Command::from(EGroup::Create(create)).to_args();
     request.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }
 
 fn decode_request(request: Vec<String>) -> Option<GroupCreate> {
     let request: Vec<Bytes> = request.into_iter().map(Bytes::from).collect();
-    let Ok(AnyCommand::EGroup(EGroup::Create(create))) = AnyCommand::from_args(&request) else {
+    let Ok(Command::EGroup(EGroup::Create(create))) = Command::from_args(&request) else {
         return None;
     };
     Some(create)

@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use sierradb::Feature;
 use sierradb_io::{Mono, NodeId, Shutdown, cold_sort_by_key, site};
 use sierradb_net::Dialect;
-use sierradb_protocol::command::{AnyCommand, EGroup, GroupRead};
+use sierradb_protocol::command::{Command, EGroup, GroupRead};
 use sierradb_protocol::reply::{FailingEvent, GroupInfo, GroupPartition, ParkedStream};
 use sierradb_protocol::{PartitionId, PartitionSelector, Refusal};
 
@@ -324,7 +324,7 @@ impl GroupRouter<'_> {
         }
         let is_resp3 = self.dialect == Dialect::Resp3;
         let request = |command: EGroup| {
-            let args = AnyCommand::from(command).to_args();
+            let args = Command::from(command).to_args();
             Request::Run { group: self.group_id(), bucket_id, args, is_resp3 }
         };
         if let EGroup::Skip { group, .. } = command {
@@ -386,7 +386,7 @@ async fn run_encoded(service: &GroupService, request: &[u8]) -> Result<Outcome, 
             Ok(Outcome::Peeked(offer::peek_buckets(service, &group, &consumer, wait).await))
         }
         Request::Run { group, bucket_id, args, is_resp3 } => {
-            let Ok(AnyCommand::EGroup(command)) = AnyCommand::from_args(&args) else {
+            let Ok(Command::EGroup(command)) = Command::from_args(&args) else {
                 return Err(errors::internal("the leader does not understand this request").into());
             };
             let dialect = if is_resp3 { Dialect::Resp3 } else { Dialect::Resp2 };

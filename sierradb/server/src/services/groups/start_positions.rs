@@ -23,7 +23,6 @@ impl GroupService {
             Some(GroupStart::After(position)) => {
                 Box::pin(self.starts_after_position(position)).await
             }
-            Some(_) => Err(errors::internal("this start of a group has no handler")),
             None => {
                 let mut starts = Vec::new();
                 for (partition, start) in

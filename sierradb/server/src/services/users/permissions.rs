@@ -5,21 +5,21 @@
 //! only counts require no stream access. The `EGET` handler does its own check, and finds only events that the user may
 //! read.
 
-use sierradb_protocol::command::{AnyCommand, EWrite, Entry, Needs, Pattern, Profile, Topic};
+use sierradb_protocol::command::{Acl, Command, EWrite, Entry, Needs, Pattern, Profile, Topic};
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
 use super::user::{Access, User, literal_prefix};
 
 const STREAM_CHANNEL: &[u8] = b"es:stream:";
 
-pub(crate) fn check(user: &User, command: &AnyCommand) -> Result<(), Refusal> {
+pub(crate) fn check(user: &User, command: &Command) -> Result<(), Refusal> {
     // A user may ask about its own permissions, which it could also learn by trying.
     if user.is_unlimited()
-        || matches!(command, AnyCommand::AclDryRun(it) if it.user == user.name.as_bytes())
+        || matches!(command, Command::Acl(Acl::DryRun { user: name, .. }) if name == user.name.as_bytes())
     {
         return Ok(());
     }
-    let entry = Entry::of_any(command);
+    let entry = Entry::of(command);
 
     check_command(user, entry)?;
     let read = |stream_id| check_stream(user, Access::Read, stream_id);
@@ -31,7 +31,7 @@ pub(crate) fn check(user: &User, command: &AnyCommand) -> Result<(), Refusal> {
             Entry::find(name.as_bytes()).ok_or_else(|| command_denied(user, entry))?,
         ),
         Needs::Read(stream_id) => read(stream_id),
-        Needs::ReadEach(streams) => streams.sources.iter().try_for_each(|it| read(&it.stream_id)),
+        Needs::ReadEach(streams) => streams.iter().try_for_each(|it| read(&it.stream_id)),
         Needs::ReadPrefix(prefix) => check_prefix(user, prefix),
         Needs::Filter(filter) => check_filter(user, filter),
         Needs::Channels(channels) => channels.iter().try_for_each(|it| match &it.topic {

@@ -8,7 +8,7 @@
 
 use sierradb_net::is_same_machine;
 use sierradb_protocol::Refusal;
-use sierradb_protocol::command::{AnyCommand, Entry, Flag};
+use sierradb_protocol::command::{Acl, Command, Entry, Flag};
 
 use super::password::{Password, PasswordDigest};
 use super::registry::Users;
@@ -65,15 +65,15 @@ impl Standing {
 
     /// Checks that a connection may send `command`, which the rules of its `user` allow.
     #[inline]
-    pub(crate) fn check(self, user: &User, command: &AnyCommand) -> Result<(), Refusal> {
+    pub(crate) fn check(self, user: &User, command: &Command) -> Result<(), Refusal> {
         let spec = command.spec();
         if self == Self::Known || spec.subcommands.is_empty() && !spec.flags.contains(&Flag::Admin)
         {
             return Ok(());
         }
         match command {
-            AnyCommand::AclDryRun(it) if it.user == user.name.as_bytes() => Ok(()),
-            _ => self.check_command(user, Entry::of_any(command)),
+            Command::Acl(Acl::DryRun { user: name, .. }) if name == user.name.as_bytes() => Ok(()),
+            _ => self.check_command(user, Entry::of(command)),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sierradb_io::{Io, cold_sort_by_key};
-use sierradb_protocol::command::{ALL_CATEGORIES, Entry};
+use sierradb_protocol::command::{CATEGORIES, Entry};
 use sierradb_protocol::{Quoted, glob_matches_exactly};
 
 use super::password::{Password, PasswordDigest};
@@ -488,7 +488,7 @@ impl StreamRule {
 
 /// The commands and subcommands of a category, whose name is in lower case; `None` if there is no such category.
 pub(crate) fn find_category(name: &str) -> Option<impl Iterator<Item = Entry>> {
-    let exists = ALL_CATEGORIES.contains(&name) || EMPTY_CATEGORIES.contains(&name);
+    let exists = CATEGORIES.contains(&name) || EMPTY_CATEGORIES.contains(&name);
     exists.then(|| Entry::all().filter(move |entry| entry.categories().any(|it| it == name)))
 }
 

@@ -1,9 +1,7 @@
 //! Checks replies to the commands that start, acknowledge, count and end subscriptions.
 
 use bytes::Bytes;
-use sierradb_protocol::command::{
-    AnyCommand, Channel, Command, EAck, Pattern, PubSub, PushKind, Topic,
-};
+use sierradb_protocol::command::{Channel, Command, EAck, Pattern, PubSub, PushKind, Topic};
 use sierradb_protocol::{Filter, Quoted, Refusal, Value, glob_matches_exactly};
 use uuid::Uuid;
 
@@ -22,13 +20,13 @@ const MAX_SUBSCRIPTIONS: usize = 1_024;
 impl Client<'_> {
     /// For `SUBSCRIBE`, records which connection first requested each channel. For `EACK`, returns the number of events
     /// that the subscription has received so far. Returns 0 for all commands but `EACK`.
-    pub(in crate::roles::commands) fn track_request(&mut self, command: &AnyCommand) -> u64 {
-        match command.as_base() {
-            Some(Command::EAck(ack)) => {
+    pub(in crate::roles::commands) fn track_request(&mut self, command: &Command) -> u64 {
+        match command {
+            Command::EAck(ack) => {
                 let subscription = self.session.find_subscription(ack.subscription_id);
                 return subscription.map_or(0, |it| it.received);
             }
-            Some(Command::Subscribe(channels)) => {
+            Command::Subscribe(channels) => {
                 for channel in channels {
                     self.first_subscriber.entry(channel.name.clone()).or_insert(self.connections);
                 }
@@ -42,12 +40,21 @@ impl Client<'_> {
         &mut self,
         pending: &PendingRequest,
         command: &Command,
-        filter: Filter,
         reply: Reply<'_>,
     ) -> CheckResult {
-        let (starts, window, push) = match command {
-            Command::ESub(it) => (Ok(log::stream_starts(self.world, it)), it.window, it.push),
-            Command::EPSub(it) => (log::partition_starts(self.world, it), it.window, it.push),
+        let (starts, window, push, filter) = match command {
+            Command::ESub(it) => (
+                Ok(log::stream_starts(self.world, &it.sources, &it.from)),
+                it.window,
+                it.push,
+                Filter::default(),
+            ),
+            Command::EPSub(it) => (
+                log::partition_starts(self.world, &it.partitions, &it.from),
+                it.window,
+                it.push,
+                it.filter.clone(),
+            ),
             _ => return Ok(()),
         };
         let count = self.session.subscriptions.len();

@@ -1,7 +1,7 @@
 //! Checks the two lookups that belong to writes: that of a write for its streams, and `EWRITTEN`.
 
 use sierradb_io::Prng;
-use sierradb_protocol::command::{AnyCommand, EWrite, EWritten};
+use sierradb_protocol::command::{Command, EWrite, EWritten};
 use sierradb_protocol::reply::Written;
 use sierradb_protocol::{
     Condition, ErrorCode, ExpectedVersion, Key, PartitionId, Quoted, Refusal, StreamId, Value,
@@ -99,7 +99,7 @@ impl Writer<'_> {
         let mut request = EWritten::new(write_id, write.request.key.clone().or(by_uuid));
         let with_position = write.model.op.is_multiple_of(2);
         request.with_position = with_position;
-        let request = AnyCommand::EWritten(request).to_args();
+        let request = Command::EWritten(request).to_args();
         let (was_stored, since_ms) =
             (self.outcome(write) == OpOutcome::Stored, env.healthy_since_ms());
         let Some(reply) = link.request(request.clone()).await else { return Ok(()) };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb::backup::{BackupError, Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
 use sierradb_io::{Io, Mono};
-use sierradb_protocol::command::{AnyCommand, EBackup, EBackupCut, EBackupDone};
+use sierradb_protocol::command::EBackup;
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
@@ -105,7 +105,7 @@ impl<'a> RemoteSource<'a> {
 
     /// Sends a request to one server after the other. It retries transient errors for [`REPLY_TIMEOUT`] in total, or in a
     /// continuous backup for ever.
-    async fn request(&mut self, question: &AnyCommand) -> Result<Value, RespError> {
+    async fn request(&mut self, question: &Command) -> Result<Value, RespError> {
         let (io, count, began) = (self.io, self.servers.len(), self.io.clock().now());
         let mut timeout = if count > 1 { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
         let (mut failures, mut refusals) = (0, 0);
@@ -155,13 +155,13 @@ impl<'a> RemoteSource<'a> {
 
     async fn request_once(
         &mut self,
-        question: &AnyCommand,
+        question: &Command,
         timeout: Duration,
     ) -> Result<Value, RespError> {
         let io = self.io;
         let attempt = async {
             let mut peer = self.take_peer().await?;
-            peer.queue_any(question);
+            peer.queue(question);
             let reply = peer.next_reply().await;
             if matches!(reply, Ok(_) | Err(RespError::Refused { .. })) {
                 self.peer = Some(peer);
@@ -211,10 +211,10 @@ impl Origin for RemoteSource<'_> {
     }
 
     async fn record_backup(&mut self, moment: &Moment) {
-        let mut done = EBackupDone::new(moment.database, moment.time_ms);
-        done.is_following = self.is_following;
+        let (database, time_ms, is_following) =
+            (moment.database, moment.time_ms, self.is_following);
         // One attempt is enough for a continuous backup, and must not delay its next copy.
-        let question = AnyCommand::EBackupDone(done);
+        let question = Command::EBackup(EBackup::Done { database, time_ms, is_following });
         let recorded = match self.is_following {
             true => self.request_once(&question, FAILOVER_TIMEOUT).await,
             false => self.request(&question).await,
@@ -242,7 +242,7 @@ impl Origin for RemoteSource<'_> {
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
         let LogPlace { bucket_id: bucket, segment, offset, index } = place;
         let question = Command::EBackup(EBackup::Read { bucket, segment, offset, index });
-        let reply = match self.request(&AnyCommand::Base(question)).await {
+        let reply = match self.request(&question).await {
             Err(RespError::Refused { code: ErrorCode::ReadErr, text }) => {
                 // Strip the log position from the server's message, because `NoFrame` prints it too.
                 let named = BackupError::NoFrame { place, cause: String::new() }.to_string();
@@ -262,11 +262,8 @@ impl Origin for RemoteSource<'_> {
     }
 }
 
-fn cut_request(kind: CutKind) -> AnyCommand {
-    match kind {
-        CutKind::NoPause => AnyCommand::EBackupCut(EBackupCut::default()),
-        _ => AnyCommand::Base(Command::EBackup(EBackup::Moment)),
-    }
+fn cut_request(kind: CutKind) -> Command {
+    Command::EBackup(EBackup::Moment { no_pause: matches!(kind, CutKind::NoPause) })
 }
 
 fn decode_cut(reply: &Value) -> Result<Cut, ReplyError> {

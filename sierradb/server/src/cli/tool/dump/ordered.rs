@@ -9,11 +9,9 @@ use std::collections::BTreeMap;
 use sierradb::Feature;
 use sierradb::removal::NOTICE_NAME;
 use sierradb_io::{mutant, site};
-use sierradb_protocol::command::{AllStart, AnyCommand, EAll, EAllFiltered};
+use sierradb_protocol::command::{AllStart, Command, EAll};
 use sierradb_protocol::reply::{FoundPage, TaggedEvent, read_positioned};
-use sierradb_protocol::{
-    Cursor, ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value,
-};
+use sierradb_protocol::{ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value};
 
 use super::{BoundedSource, DumpError, Dumper, Source, warnings};
 use crate::cli::tool::stdio::print_above_bar;
@@ -72,7 +70,7 @@ impl Dumper<'_, '_> {
     async fn print_pages(
         &mut self,
         parts: &[BoundedSource],
-        mut read: EAllFiltered,
+        mut read: EAll,
         mut reply: Value,
     ) -> Result<(), DumpError> {
         let mut ends = BTreeMap::new();
@@ -125,7 +123,7 @@ impl Dumper<'_, '_> {
                 }
                 return Ok(());
             }
-            (read.start, read.all.cursor) = (None, page.cursor);
+            (read.start, read.cursor) = (None, page.cursor);
             reply = self.request_page(&read).await?;
         }
     }
@@ -146,7 +144,7 @@ impl Dumper<'_, '_> {
                 return Ok(false);
             }
             // Unlike an ordered read, a plain one ends while other clients append.
-            (read.start, read.all.cursor, read.is_ordered) = (None, page.cursor, false);
+            (read.start, read.cursor, read.is_ordered) = (None, page.cursor, false);
         }
     }
 
@@ -160,17 +158,20 @@ impl Dumper<'_, '_> {
         self.filter.after.is_some_and(|it| it != BEFORE_ALL && Some(it) == self.last_position)
     }
 
-    pub(super) fn ordered_command(&self, selector: Selector) -> EAllFiltered {
-        let all = EAll { cursor: Cursor::default(), count: Some(self.page_events) };
-        let mut read = EAllFiltered::new(all, selector.into());
-        read.is_ordered = true;
+    pub(super) fn ordered_command(&self, selector: Selector) -> EAll {
+        let mut read = EAll {
+            filter: selector.into(),
+            count: Some(self.page_events),
+            is_ordered: true,
+            ..EAll::default()
+        };
         read.start = self.start().filter(|it| *it != BEFORE_ALL).map(AllStart::Position);
         read.filter.since_ms = self.filter.since;
         read
     }
 
-    pub(super) async fn request_page(&mut self, read: &EAllFiltered) -> Result<Value, RespError> {
-        self.peer.queue_any(&AnyCommand::EAllFiltered(read.clone()));
+    pub(super) async fn request_page(&mut self, read: &EAll) -> Result<Value, RespError> {
+        self.peer.queue(&Command::EAll(read.clone()));
         self.peer.next_reply().await
     }
 }

@@ -52,7 +52,7 @@ impl Dumper<'_, '_> {
         (read.start, read.is_reversed) = (Some(AllStart::Position(first)), true);
         let (notices, mut count) = (format!("{NOTICE_NAME}."), 1);
         loop {
-            read.all.count = Some(count);
+            read.count = Some(count);
             let page = match self.request_page(&read).await {
                 Err(error @ RespError::Refused { .. }) if !error.is_transient() => return Ok(None),
                 reply => FoundPage::read(&reply?)?,
@@ -68,7 +68,7 @@ impl Dumper<'_, '_> {
             if found.is_some() || !page.has_more {
                 return Ok(found);
             }
-            (read.start, read.all.cursor, count) = (None, page.cursor, self.page_events);
+            (read.start, read.cursor, count) = (None, page.cursor, self.page_events);
         }
     }
 }

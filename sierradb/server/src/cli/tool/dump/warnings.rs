@@ -1,7 +1,7 @@
 //! The warnings of `dump`: about filters that are probably mistakes, and about what it cannot show.
 
 use sierradb::Feature;
-use sierradb_protocol::command::{Acl, AnyCommand, EGroup, ERetain};
+use sierradb_protocol::command::{Acl, EGroup, ERetain};
 use sierradb_protocol::{Command, Syntax, quote_word};
 
 use crate::cli::tool::DumpFilter;
@@ -50,14 +50,14 @@ pub(super) async fn left_out_note(
 ) -> Result<Option<String>, RespError> {
     let has = |feature| info.has_feature(feature) == Some(true);
     // The number is the length of the list in a new database.
-    let lists: [(_, _, AnyCommand, _); 3] = [
-        ("users", true, Command::Acl(Acl::Users).into(), 1),
+    let lists = [
+        ("users", true, Command::Acl(Acl::Users), 1),
         ("consumer groups", has(Feature::Groups), EGroup::List.into(), 0),
-        ("retention rules", has(Feature::Trim), AnyCommand::ERetain(ERetain::List), 0),
+        ("retention rules", has(Feature::Trim), Command::ERetain(ERetain::List), 0),
     ];
     let mut found = Vec::new();
     for (what, _, command, usual) in lists.into_iter().filter(|(_, may_exist, ..)| *may_exist) {
-        peer.queue_any(&command);
+        peer.queue(&command);
         match peer.next_reply().await {
             Ok(list) => found.extend((items(&list).len() > usual).then_some(what)),
             Err(RespError::Refused { .. }) => {}

@@ -138,7 +138,7 @@ async fn transaction_continues(
 ) -> Option<bool> {
     let range = Range { start: RangeStart::At(sequence), ..Range::ALL };
     let partition = PartitionSelector::Id(partition);
-    let scan = EPScan { partition, range, is_reversed: false, count: Some(2) };
+    let scan = EPScan { range, count: Some(2), ..EPScan::new(partition) };
     let events = EventBatch::read(&peer.request(&Command::EPScan(scan)).await.ok()?).ok()?.events;
     Some(events.first()?.transaction_id == events.get(1)?.transaction_id)
 }
@@ -264,6 +264,6 @@ fn find_partition(
 }
 
 async fn send_request(peer: &mut RespClient, command: EGroup) -> Result<Value, RespError> {
-    peer.queue_any(&command.into());
+    peer.queue(&command.into());
     peer.next_reply().await
 }

@@ -146,7 +146,7 @@ impl<'a> DerivedIds<'a> {
         let lines = batch.appends.iter().flat_map(|append| &append.lines);
         let lines = Vec::from_iter(lines.filter_map(|line| Some((line, copied_id(line)?))));
         let asked = lines.iter().filter(|_| !self.is_database_empty);
-        let asked = Vec::from_iter(asked.map(|&(_, event_id)| Command::EGet(EGet { event_id })));
+        let asked = Vec::from_iter(asked.map(|&(_, event_id)| Command::EGet(EGet::new(event_id))));
         let (mut stored, mut faults) = (peer.request_all(&asked).await?.into_iter(), Vec::new());
         for (line, id) in lines {
             let stream = xxh3_64(line.event.stream_id.as_bytes());

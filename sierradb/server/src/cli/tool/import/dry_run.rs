@@ -137,11 +137,10 @@ impl DryRun {
         let name = (PartitionId::of_key(key, self.peer.partitions), stream_id.clone());
         let Entry::Vacant(entry) = self.streams.entry(name) else { return Ok(()) };
         let scan = EScan {
-            stream_id: stream_id.clone(),
-            range: sierradb_protocol::Range::ALL,
             is_reversed: true,
             partition_key: Some(key),
             count: Some(1),
+            ..EScan::new(stream_id.clone())
         };
         let reply = self.peer.request(&Command::EScan(scan)).await?;
         if let Some(event) = EventBatch::read(&reply).ok().and_then(|mut it| it.events.pop()) {

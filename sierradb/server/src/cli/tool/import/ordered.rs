@@ -4,7 +4,7 @@
 //! refused one. But its buckets sync independently, so a crash or a full disk can lose an append and keep a later one.
 //! Nothing can be inserted before the later one, so the import fails at such a *gap*, and leaves it open.
 
-use sierradb_protocol::command::{AnyCommand, ClientOrdered, EGet, Switch};
+use sierradb_protocol::command::{ClientCommand, EGet, Switch};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::cli::tool::import::Append;
@@ -39,7 +39,7 @@ pub(in crate::cli::tool) async fn switch_ordered_mode(
     switch: Switch,
     tell: &(dyn Fn(&str) + Sync),
 ) -> Result<bool, RespError> {
-    peer.queue_any(&AnyCommand::ClientOrdered(ClientOrdered::new(switch)));
+    peer.queue(&Command::Client(ClientCommand::Ordered(switch)));
     match peer.next_reply().await {
         Err(RespError::Refused { code, .. }) => {
             if code == ErrorCode::NoPerm {
@@ -82,7 +82,7 @@ pub(in crate::cli::tool) async fn find_gap(
     };
     // Another event may have that version, which is a conflict and no gap.
     let event_id = later.lines.first().and_then(|it| it.event.event_id).unwrap_or_default();
-    match peer.request(&Command::EGet(EGet { event_id })).await {
+    match peer.request(&Command::EGet(EGet::new(event_id))).await {
         Ok(Value::Null) => return Ok(None),
         Ok(_) | Err(RespError::Refused { .. }) => {}
         Err(error) => return Err(error),

@@ -40,7 +40,7 @@ pub(super) async fn probe(
     let mut results = Vec::with_capacity(appends.len());
     for some in appends.chunks(IMPORT_WINDOW) {
         let requests = Vec::from_iter(some.iter().filter_map(request));
-        requests.iter().for_each(|request| peer.queue_any(request));
+        requests.iter().for_each(|request| peer.queue(request));
         for _ in requests {
             results.push(match peer.next_reply().await {
                 Ok(_) => Probed::Equal,
@@ -61,7 +61,7 @@ pub(super) async fn has_event(
     keys: &[Uuid],
     line: &EventLine,
 ) -> Result<bool, RespError> {
-    if peer.request(&Command::EGet(EGet { event_id })).await? != Value::Null {
+    if peer.request(&Command::EGet(EGet::new(event_id))).await? != Value::Null {
         return Ok(true);
     }
     let event = AppendEvent { event_id: Some(event_id), ..line.event.clone() };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sierradb::Feature;
 use sierradb_io::Io;
-use sierradb_protocol::command::{AnyCommand, EErase, EGet, ETrim};
+use sierradb_protocol::command::{EErase, EGet, ETrim};
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::TaggedEvent;
 use sierradb_protocol::{Command, ErrorCode, StreamId, Value};
@@ -103,7 +103,7 @@ impl<'a> Remover<'a> {
                     if !std::mem::replace(&mut self.has_checked_trim, true) =>
                 {
                     (
-                        AnyCommand::ETrim(trim_command(stream_key(line), 0)),
+                        Command::ETrim(trim_command(stream_key(line), 0)),
                         "a trimmed stream needs permission for ETRIM. Import as a user who has it, or dump with --no-trims and \
                      import with --renumber, which changes the versions",
                     )
@@ -114,7 +114,7 @@ impl<'a> Remover<'a> {
                     let mut erase = EErase::events([Uuid::from_bytes(unused_id)]);
                     erase.partition_key = Some(line.partition_key);
                     (
-                        AnyCommand::EErase(erase),
+                        Command::EErase(erase),
                         "an erased event needs permission for EERASE. Import as a user who has it",
                     )
                 }
@@ -149,11 +149,13 @@ impl<'a> Remover<'a> {
 
     /// No consumer group needs placeholders, so the trims are forced, unless the server is too old to know that option.
     async fn trim(&mut self, trims: Vec<ETrim>, tell: PrintFn<'_>) -> Result<(), RespError> {
-        let forced = Vec::from_iter(trims.iter().map(|it| AnyCommand::ETrim(it.clone().force())));
+        let forced = Vec::from_iter(
+            trims.iter().map(|it| Command::ETrim(ETrim { is_forced: true, ..it.clone() })),
+        );
         let mut plain = Vec::new();
         for (trim, reply) in trims.into_iter().zip(self.send_with_retry(&forced, tell).await?) {
             if let Err(RespError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
-                plain.push(AnyCommand::ETrim(trim));
+                plain.push(Command::ETrim(trim));
             } else {
                 reply?;
             }
@@ -170,8 +172,7 @@ impl<'a> Remover<'a> {
         // First try `EERASE` without a partition key, which covers many partitions in one request. It fails if an event
         // id exists in two partitions; those requests are then repeated per partition key.
         let groups: Vec<_> = events.chunks(ERASE_IDS_MAX).collect();
-        let commands: Vec<_> =
-            groups.iter().map(|it| AnyCommand::EErase(erase_command(it))).collect();
+        let commands: Vec<_> = groups.iter().map(|it| Command::EErase(erase_command(it))).collect();
         let (mut by_key, mut commands_by_key) = (Vec::new(), Vec::new());
         for (group, reply) in groups.into_iter().zip(self.send_with_retry(&commands, tell).await?) {
             if let Err(RespError::Refused { code: ErrorCode::InvalidArg, .. }) = reply {
@@ -183,7 +184,7 @@ impl<'a> Remover<'a> {
         for group in &by_key {
             let mut command = erase_command(group);
             command.partition_key = group.first().map(|(key, _)| *key);
-            commands_by_key.push(AnyCommand::EErase(command));
+            commands_by_key.push(Command::EErase(command));
         }
         let replies = self.send_with_retry(&commands_by_key, tell).await?;
         replies.into_iter().try_for_each(|reply| reply.map(drop))
@@ -225,15 +226,15 @@ impl<'a> Remover<'a> {
         events: &[(Uuid, Uuid)],
         tell: PrintFn<'_>,
     ) -> Result<Vec<Reply>, RespError> {
-        let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet { event_id }).into();
-        let questions: Vec<AnyCommand> = events.iter().map(question).collect();
+        let question = |&(_, event_id): &(Uuid, Uuid)| Command::EGet(EGet::new(event_id));
+        let questions: Vec<Command> = events.iter().map(question).collect();
         self.send_with_retry(&questions, tell).await
     }
 
     /// Sends requests that are safe to repeat, and returns their replies. It fails after [`REPLY_TIMEOUT`] without progress.
     async fn send_with_retry(
         &mut self,
-        commands: &[AnyCommand],
+        commands: &[Command],
         tell: PrintFn<'_>,
     ) -> Result<Vec<Reply>, RespError> {
         let mut replies = Vec::with_capacity(commands.len());
@@ -262,7 +263,7 @@ impl<'a> Remover<'a> {
     /// connection without reading the remaining replies.
     async fn send(
         &mut self,
-        commands: &[AnyCommand],
+        commands: &[Command],
         replies: &mut Vec<Reply>,
     ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
@@ -270,7 +271,7 @@ impl<'a> Remover<'a> {
             None => RespClient::connect(self.io, self.server).await?,
         };
         let window = commands.get(..IMPORT_WINDOW).unwrap_or(commands);
-        window.iter().for_each(|command| peer.queue_any(command));
+        window.iter().for_each(|command| peer.queue(command));
         for _ in window {
             match peer.next_reply().await {
                 Err(error) if error.is_transient() => return Err(error),
@@ -283,9 +284,10 @@ impl<'a> Remover<'a> {
 }
 
 fn trim_command((key, stream_id): (Uuid, StreamId), before: u64) -> ETrim {
-    ETrim::before(stream_id, before).partition_key(key)
+    ETrim { partition_key: Some(key), ..ETrim::before(stream_id, before) }
 }
 
 fn erase_command(events: &[(Uuid, Uuid)]) -> EErase {
-    EErase::events(events.iter().map(|(_, event_id)| *event_id)).reason(REASON)
+    let ids = events.iter().map(|(_, event_id)| *event_id);
+    EErase { reason: Some(REASON.to_owned()), ..EErase::events(ids) }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb_io::sim::search_size;
 use sierradb_protocol::command::table::COMMANDS;
-use sierradb_protocol::command::{AnyCommand, Argument, ArgumentKind, Spec};
+use sierradb_protocol::command::{Argument, ArgumentKind, Command, Spec};
 use sierradb_protocol::{ErrorCode, Value};
 
 use crate::process::{Process, SERVE, TestDir, command, eventually, until};
@@ -191,7 +191,7 @@ fn no_long_list_of_arguments_exceeds_the_memory_limit() {
     for (nth, [before, own, after]) in places(|it| it.multiple).iter().enumerate() {
         let twice =
             [&before[..], own, own, after].concat().into_iter().map(Into::into).collect::<Vec<_>>();
-        if AnyCommand::from_args(&twice).is_err() {
+        if Command::from_args(&twice).is_err() {
             continue;
         }
         // The first count is just below the limit for this much memory, and the second below that of the protocol.
