@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, EAll, EAllOrdered, EErase, EErasure, EGet, EGroup, ERetain,
-    ETrim, ErasureCursor, RetentionRule, RetryStream,
+    Acl, EAll, EErase, EErasure, EGet, EGroup, ERetain, ETrim, ErasureCursor, RetentionRule,
+    RetryStream, SecretArgs,
 };
+use sierradb_protocol::limits::PASSWORD_DEFAULT_BITS;
 use sierradb_protocol::reply::{
     Erased, ErasurePage, EventPage, FoundEvents, FoundPage, GroupBatch, GroupInfo, ListedRule,
     ParkedStream, RetentionEstimate, TagPage, TaggedEvent, Written, read_each,
 };
-use sierradb_protocol::{AnyCommand, Command, Cursor, Delivery, PartitionId, StreamId, Value};
+use sierradb_protocol::{Command, Cursor, Delivery, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
 use crate::commands::SierraAsyncClientExt;
@@ -27,10 +28,7 @@ use crate::write::EWriteRequest;
 /// request or the connection fails. A server rejects requests that were introduced after its release.
 pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// Sends one request and returns its reply.
-    fn run_any(
-        &self,
-        command: AnyCommand,
-    ) -> impl Future<Output = Result<Value, ClientError>> + Send;
+    fn run_any(&self, command: Command) -> impl Future<Output = Result<Value, ClientError>> + Send;
 
     /// Reads the version, name and payload of all events of a stream from version `start` (inclusive), with as many
     /// scans as it takes (`ESCAN … FIELDS`). This is faster than [`read_stream`](SierraAsyncClientExt::read_stream),
@@ -82,7 +80,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         cursor: Cursor,
         count: Option<u64>,
     ) -> impl Future<Output = Result<EventPage, ClientError>> + Send {
-        let command = AnyCommand::EAllOrdered(EAllOrdered::new(EAll { cursor, count }));
+        let command = Command::EAll(EAll { cursor, count, is_ordered: true, ..EAll::default() });
         async move { Ok(EventPage::read(&self.run_any(command).await?)?) }
     }
 
@@ -134,7 +132,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
         event_id: Uuid,
     ) -> impl Future<Output = Result<Option<TaggedEvent>, ClientError>> + Send {
         async move {
-            let reply = self.run(Command::EGet(EGet { event_id })).await?;
+            let reply = self.run(Command::EGet(EGet::new(event_id))).await?;
             Ok((reply != Value::Null).then(|| TaggedEvent::read(&reply)).transpose()?)
         }
     }
@@ -340,7 +338,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     ///
     /// Repeat the call until [`Erased::pending`] is 0, and after an error that may have interrupted it.
     fn eerase(&self, request: EErase) -> impl Future<Output = Result<Erased, ClientError>> + Send {
-        async move { Ok(Erased::read(&self.run_any(AnyCommand::EErase(request)).await?)?) }
+        async move { Ok(Erased::read(&self.run_any(Command::EErase(request)).await?)?) }
     }
 
     /// Returns a page of the events tagged with `tag`, including trimmed events (`EERASURE FIND`).
@@ -363,7 +361,7 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
 
     /// Trims a stream or undoes a trim, and returns the stream's first untrimmed version (`ETRIM`).
     fn etrim(&self, request: ETrim) -> impl Future<Output = Result<u64, ClientError>> + Send {
-        async move { Ok(self.run_any(AnyCommand::ETrim(request)).await?.number()?) }
+        async move { Ok(self.run_any(Command::ETrim(request)).await?.number()?) }
     }
 
     /// Creates or replaces the retention rule for a stream id prefix (`ERETAIN SET`).
@@ -404,14 +402,15 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     /// Returns a random 256-bit password in hexadecimal (`ACL GENPASS`).
     fn acl_genpass(&self) -> impl Future<Output = Result<String, ClientError>> + Send {
         async move {
-            let reply = self.run_any(AnyCommand::AclGenPass(AclGenPass::default())).await?;
+            let reply =
+                self.run_any(Command::Acl(Acl::GenPass { bits: PASSWORD_DEFAULT_BITS })).await?;
             Ok(reply.text()?.to_owned())
         }
     }
 
     /// Replaces the users of all cluster nodes with the stored users of the connected node (`ACL SHARE`).
     fn acl_share(&self) -> impl Future<Output = Result<(), ClientError>> + Send {
-        async move { self.run_any(AnyCommand::AclShare(AclShare::default())).await.map(drop) }
+        async move { self.run_any(Command::Acl(Acl::Share)).await.map(drop) }
     }
 
     /// Checks whether `user` may send `request`, without running it (`ACL DRYRUN`). Returns `None` if so, and otherwise
@@ -419,9 +418,12 @@ pub trait SierraAnyCommandExt: SierraAsyncClientExt {
     fn acl_dryrun(
         &self,
         user: &str,
-        request: &AnyCommand,
+        request: &Command,
     ) -> impl Future<Output = Result<Option<String>, ClientError>> + Send {
-        let command = AnyCommand::AclDryRun(AclDryRun::new(user.to_owned(), request));
+        let command = Command::Acl(Acl::DryRun {
+            user: user.to_owned().into(),
+            request: SecretArgs(request.to_args()),
+        });
         async move {
             let reply = self.run_any(command).await?;
             Ok(Some(reply.text()?).filter(|text| *text != "OK").map(str::to_owned))

@@ -20,7 +20,7 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, ConnectionInfo, IntoConnectionInfo, ProtocolVersion, PushInfo};
-use sierradb_protocol::{AnyCommand, Command, ErrorCode, Value};
+use sierradb_protocol::{Command, ErrorCode, Value};
 use socket2::TcpKeepalive;
 use tokio::sync::Mutex;
 use uuid::Uuid;
@@ -322,7 +322,7 @@ impl SierraClient {
         self.shared.current.update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    pub(crate) async fn send_once(&self, command: &AnyCommand) -> Result<Value, ClientError> {
+    pub(crate) async fn send_once(&self, command: &Command) -> Result<Value, ClientError> {
         let wait = blocking_time(command);
         let mut connection = match wait {
             Some(_) => self.dedicated_connection().await?,
@@ -353,12 +353,12 @@ impl std::fmt::Debug for SierraClient {
 
 impl SierraAsyncClientExt for SierraClient {
     async fn run(&self, command: Command) -> Result<Value, ClientError> {
-        self.run_any(command.into()).await
+        self.run_any(command).await
     }
 }
 
 impl SierraAnyCommandExt for SierraClient {
-    async fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
+    async fn run_any(&self, command: Command) -> Result<Value, ClientError> {
         let command = with_event_ids(command);
         let is_append = is_append(&command);
         let mut attempts = Backoff::new(self.shared.retry_for);

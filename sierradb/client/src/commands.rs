@@ -56,7 +56,7 @@ pub trait SierraAsyncClientExt: Sync {
         &self,
         event_id: Uuid,
     ) -> impl Future<Output = Result<Option<Event>, ClientError>> + Send {
-        async move { Ok(read_event(&self.run(Command::EGet(EGet { event_id })).await?)?) }
+        async move { Ok(read_event(&self.run(Command::EGet(EGet::new(event_id))).await?)?) }
     }
 
     /// Builds a scan of a stream (`ESCAN`). Call [`EScanRequest::execute`] to send it.
@@ -134,7 +134,11 @@ pub trait SierraAsyncClientExt: Sync {
         cursor: Cursor,
         count: Option<u64>,
     ) -> impl Future<Output = Result<EventPage, ClientError>> + Send {
-        async move { Ok(EventPage::read(&self.run(Command::EAll(EAll { cursor, count })).await?)?) }
+        async move {
+            Ok(EventPage::read(
+                &self.run(Command::EAll(EAll { cursor, count, ..EAll::default() })).await?,
+            )?)
+        }
     }
 
     /// Returns a page of up to `count` streams whose ids start with `prefix`, or a full reply (`ESTREAMS`).

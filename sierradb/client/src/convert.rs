@@ -2,18 +2,18 @@
 
 use redis::aio::MultiplexedConnection;
 use sierradb_protocol::reply::ReplyError;
-use sierradb_protocol::{AnyCommand, ErrorCode, Value};
+use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::error::ClientError;
 
 pub(crate) async fn send_command(
     connection: &mut MultiplexedConnection,
-    command: &AnyCommand,
+    command: &Command,
 ) -> Result<Value, ClientError> {
     from_redis_reply(connection.send_packed_command(&encode_command(command)).await?)
 }
 
-pub(crate) fn encode_command(command: &AnyCommand) -> redis::Cmd {
+pub(crate) fn encode_command(command: &Command) -> redis::Cmd {
     let mut packed = redis::Cmd::new();
     for word in command.to_args() {
         packed.arg(&*word);

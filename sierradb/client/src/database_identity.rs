@@ -38,8 +38,7 @@ impl DatabaseIdentity {
         &self,
         connection: &mut MultiplexedConnection,
     ) -> Result<Value, ClientError> {
-        let hello =
-            convert::send_command(connection, &Command::Hello(Hello::default()).into()).await?;
+        let hello = convert::send_command(connection, &Command::Hello(Hello::default())).await?;
         if let Some(needed) = self.version_min {
             check_version(&hello, needed)?;
         }
@@ -80,7 +79,7 @@ async fn fetch_database_id(
         return Ok(id);
     }
     // Older servers report the database id only in `INFO`, which the user may lack permission to run.
-    match convert::send_command(connection, &Command::Info(vec!["server".into()]).into()).await {
+    match convert::send_command(connection, &Command::Info(vec!["server".into()])).await {
         Ok(info) => {
             let id = info.text()?.lines().find_map(|line| line.strip_prefix("database_id:"));
             Ok(id.and_then(|id| id.parse().ok()))

@@ -25,9 +25,8 @@ pub use crate::subscription::{SierraMessage, Subscription, SubscriptionManager};
 pub use crate::worker::GroupEvent;
 pub use crate::write::EWriteRequest;
 pub use sierradb_protocol::command::{
-    AclDryRun, AclGenPass, AclShare, CheckedHello, EAll, EAllOrdered, EErase, EErasure, EPSub,
-    ERetain, EScanFields, ESub, ETrim, EraseTarget, ErasureCursor, FollowFrom, PushKind,
-    RetentionRule, StreamSource, TrimAction,
+    EAll, EErase, EErasure, EPSub, ERetain, ESub, ETrim, EraseTarget, ErasureCursor, FollowFrom,
+    PushKind, RetentionRule, StreamSource, TrimAction,
 };
 pub use sierradb_protocol::reply::{
     Appended, AppendedEvent, BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased,
@@ -38,7 +37,7 @@ pub use sierradb_protocol::reply::{
     TaggedEvent, Written,
 };
 pub use sierradb_protocol::{
-    AnyCommand, Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList,
-    Filter, FilterError, Key, KeyRule, ParseError, PartitionId, PartitionSelector, PartitionSet,
-    Selector, StreamId, Value,
+    Command, Cursor, Delivery, ErrorCode, EventField, ExpectedVersion, FieldList, Filter,
+    FilterError, Key, KeyRule, ParseError, PartitionId, PartitionSelector, PartitionSet, Selector,
+    StreamId, Value,
 };

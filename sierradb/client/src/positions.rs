@@ -3,14 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{
-    EPSub, EPSubFiltered, ERead, EReadFiltered, ESub, FilteredSources, FollowFrom, PushKind,
-    ReadSources,
-};
+use sierradb_protocol::command::{EPSub, ERead, ESub, FollowFrom, PushKind, ReadSources};
 use sierradb_protocol::reply::{Event, PulledEvents};
 use sierradb_protocol::{
-    AnyCommand, Command, Filter, KeyRule, PartitionId, PartitionItem, PartitionSelector,
-    PartitionSet, StreamId,
+    Command, Filter, KeyRule, PartitionId, PartitionItem, PartitionSelector, PartitionSet, StreamId,
 };
 
 use crate::error::ClientError;
@@ -50,27 +46,30 @@ impl Positions {
 
     /// Returns a read that resolves "latest" to fixed positions, or `None` if all start positions are known. Without
     /// fixed positions, a resumed subscription would start later than the original subscription and skip events.
-    pub(crate) fn start_request(&self) -> Option<AnyCommand> {
-        let (window, push, count) = (None, PushKind::default(), Some(0));
+    pub(crate) fn start_request(&self) -> Option<Command> {
+        let count = Some(0);
         match self {
             Self::Streams { request, next } => {
                 let is_known = |id: &StreamId| next.contains_key(id);
                 let is_open = request.from.otherwise().is_none()
                     && request.sources.iter().any(|source| !is_known(&source.stream_id));
                 is_open.then(|| {
-                    let sources = ReadSources::Streams(ESub { window, push, ..request.clone() });
-                    Command::ERead(ERead { sources, count, bytes: None, block_ms: None }).into()
+                    let sources = ReadSources::Streams {
+                        sources: request.sources.clone(),
+                        from: request.from.clone(),
+                    };
+                    Command::ERead(ERead { count, ..ERead::new(sources) })
                 })
             }
             Self::Partitions { request, filter, next } => {
                 let is_open = request.from.otherwise().is_none() && next.is_empty();
                 is_open.then(|| {
-                    let sources =
-                        FilteredSources::Partitions(EPSub { window, push, ..request.clone() });
+                    let sources = ReadSources::Partitions {
+                        partitions: request.partitions.clone(),
+                        from: request.from.clone(),
+                    };
                     // The user may have permission to read partitions only with this filter.
-                    let mut read = EReadFiltered::new(sources, filter.clone());
-                    read.count = count;
-                    AnyCommand::EReadFiltered(read)
+                    Command::ERead(ERead { filter: filter.clone(), count, ..ERead::new(sources) })
                 })
             }
         }
@@ -142,21 +141,20 @@ impl Positions {
 
     /// Returns the request that subscribes from the current positions. It uses `PUSH event`, because the `redis` crate
     /// mistakes a `subscribe` push for the reply to the request in flight.
-    pub(crate) fn subscribe_command(&self) -> AnyCommand {
+    pub(crate) fn subscribe_command(&self) -> Command {
         let push = PushKind::Event;
         match self {
             Self::Streams { request, next } => {
                 let entries = next.iter().map(|(id, at)| (id.clone(), *at));
                 let from = resume_from(&request.from, entries.collect());
-                Command::ESub(ESub { from, push, ..request.clone() }).into()
+                Command::ESub(ESub { from, push, ..request.clone() })
             }
             Self::Partitions { request, filter, next } => {
                 let entries = next.iter().map(|(id, at)| (PartitionSelector::Id(*id), *at));
                 // If a partition has several entries, the server uses the last one.
                 let entries = request.from.entries().iter().copied().chain(entries);
                 let from = resume_from(&request.from, entries.collect());
-                let request = EPSub { from, push, ..request.clone() };
-                AnyCommand::EPSubFiltered(EPSubFiltered::new(request, filter.clone()))
+                Command::EPSub(EPSub { from, push, filter: filter.clone(), ..request.clone() })
             }
         }
     }
@@ -183,7 +181,7 @@ fn resume_from<Name: Clone>(
 mod tests {
     use super::*;
 
-    fn words(command: &AnyCommand) -> String {
+    fn words(command: &Command) -> String {
         let words = command.to_args();
         let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
         words.join(" ")
@@ -191,14 +189,9 @@ mod tests {
 
     fn parsed(line: &str) -> Positions {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        match AnyCommand::from_args(&words).expect(line) {
-            AnyCommand::Base(Command::ESub(request)) => {
-                Positions::for_streams(request).expect("one key each")
-            }
-            AnyCommand::Base(Command::EPSub(request)) => {
-                Positions::for_partitions(request, Filter::default())
-            }
-            AnyCommand::EPSubFiltered(it) => Positions::for_partitions(it.subscription, it.filter),
+        match Command::from_args(&words).expect(line) {
+            Command::ESub(request) => Positions::for_streams(request).expect("one key each"),
+            Command::EPSub(request) => Positions::for_partitions(request.clone(), request.filter),
             other => panic!("{other:?}"),
         }
     }

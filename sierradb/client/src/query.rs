@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::command::{
-    EAll, EAllFiltered, EPSub, EReadFiltered, FilteredSources, PushKind,
-};
+use sierradb_protocol::command::{EAll, ERead, ReadSources};
 use sierradb_protocol::reply::{FoundEvents, ReplyError, TaggedEvent};
-use sierradb_protocol::{AnyCommand, Cursor, Filter, Key, PartitionSet, StreamId};
+use sierradb_protocol::{Command, Cursor, Filter, Key, PartitionSet, StreamId};
 use uuid::Uuid;
 
 use crate::any_command::SierraAnyCommandExt;
@@ -105,7 +103,7 @@ impl KeyQuery {
         self,
         client: &C,
     ) -> Result<KeyEvents, ClientError> {
-        let sources = FilteredSources::Key { key: self.key.into_key()?, from: self.from };
+        let sources = ReadSources::Key { key: self.key.into_key()?, from: self.from };
         let found = self.options.read(client, sources).await?;
         let next = found.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
         let FoundEvents { events, has_more, trimmed, .. } = found;
@@ -150,8 +148,7 @@ impl PartitionQuery {
         client: &C,
     ) -> Result<FoundEvents, ClientError> {
         let from = partition_positions(self.positions)?;
-        let (partitions, push) = (self.partitions, PushKind::default());
-        let sources = FilteredSources::Partitions(EPSub { partitions, from, window: None, push });
+        let sources = ReadSources::Partitions { partitions: self.partitions, from };
         let is_plain = self.options.filter.is_empty();
         let mut found = self.options.read(client, sources).await?;
         // Without a filter the reply has no `has_more`, and only an empty page marks the end.
@@ -173,12 +170,12 @@ impl AllQuery {
         Self { is_ordered: true, ..self }
     }
 
-    pub(crate) fn into_command(self) -> Result<AnyCommand, ClientError> {
+    pub(crate) fn into_command(self) -> Result<Command, ClientError> {
         let Options { filter, count, max_bytes, wait } = self.options;
         filter.check()?;
-        let mut read = EAllFiltered::new(EAll { cursor: self.cursor, count }, filter);
+        let mut read = EAll { cursor: self.cursor, count, filter, ..EAll::default() };
         (read.is_ordered, read.bytes, read.block_ms) = (self.is_ordered, max_bytes, block_ms(wait));
-        Ok(AnyCommand::EAllFiltered(read))
+        Ok(Command::EAll(read))
     }
 }
 
@@ -186,12 +183,12 @@ impl Options {
     async fn read<C: SierraAnyCommandExt + ?Sized>(
         self,
         client: &C,
-        sources: FilteredSources,
+        sources: ReadSources,
     ) -> Result<FoundEvents, ClientError> {
         self.filter.check()?;
-        let mut read = EReadFiltered::new(sources, self.filter);
+        let mut read = ERead { filter: self.filter, ..ERead::new(sources) };
         (read.count, read.bytes, read.block_ms) = (self.count, self.max_bytes, block_ms(self.wait));
-        let reply = client.run_any(AnyCommand::EReadFiltered(read)).await?;
+        let reply = client.run_any(Command::ERead(read)).await?;
         let found = FoundEvents::read(&reply)?;
         check_not_ahead(&reply, &found.next)?;
         Ok(found)

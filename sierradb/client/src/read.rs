@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb_protocol::command::{
-    EPSub, ERead, ESub, FollowFrom, PushKind, ReadSources, StreamSource,
-};
+use sierradb_protocol::command::{ERead, FollowFrom, ReadSources, StreamSource};
 use sierradb_protocol::reply::{FoundEvents, PulledEvents, read_ahead};
 use sierradb_protocol::{Command, PartitionSelector, PartitionSet, Quoted, StreamId, Value};
 
@@ -28,14 +26,14 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         let source =
             |id: &&str| Ok(StreamSource { stream_id: StreamId::new(*id)?, partition_key: None });
         let sources = ids.iter().map(source).collect::<Result<_, ClientError>>();
-        let (from, window, push) = (FollowFrom::At(0), None, PushKind::default());
-        let of = |sources| ReadSources::Streams(ESub { sources, from, window, push });
+        let from = FollowFrom::At(0);
+        let of = |sources| ReadSources::Streams { sources, from };
         Self::new(client, sources.map(of))
     }
 
     pub(crate) fn for_partitions(client: &'c C, partitions: PartitionSet) -> Self {
-        let (from, window, push) = (FollowFrom::At(0), None, PushKind::default());
-        Self::new(client, Ok(ReadSources::Partitions(EPSub { partitions, from, window, push })))
+        let from = FollowFrom::At(0);
+        Self::new(client, Ok(ReadSources::Partitions { partitions, from }))
     }
 
     fn new(client: &'c C, sources: Result<ReadSources, ClientError>) -> Self {
@@ -55,16 +53,17 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
         let positions = positions.into_iter();
         let named = positions.map(|(name, at)| (Bytes::copy_from_slice(name.as_ref()), at));
         self.sources = self.sources.and_then(|sources| match sources {
-            ReadSources::Streams(streams) => {
+            ReadSources::Streams { sources, .. } => {
                 let stream = |(name, at)| Ok((StreamId::from_bytes(name)?, at));
                 let from =
                     build_from_clause(named.map(stream).collect::<Result<_, ClientError>>()?);
-                Ok(ReadSources::Streams(ESub { from, ..streams }))
+                Ok(ReadSources::Streams { sources, from })
             }
-            ReadSources::Partitions(partitions) => {
+            ReadSources::Partitions { partitions, .. } => {
                 let from = partition_positions(named)?;
-                Ok(ReadSources::Partitions(EPSub { from, ..partitions }))
+                Ok(ReadSources::Partitions { partitions, from })
             }
+            ReadSources::Key { .. } => unreachable!("no constructor reads a key"),
         });
         self
     }
@@ -120,7 +119,8 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
 
     async fn send(self) -> Result<Value, ClientError> {
         let (sources, block_ms) = (self.sources?, block_ms(self.wait));
-        let read = ERead { sources, count: self.count, bytes: self.max_bytes, block_ms };
+        let read =
+            ERead { count: self.count, bytes: self.max_bytes, block_ms, ..ERead::new(sources) };
         self.client.run(Command::ERead(read)).await
     }
 }

@@ -1,10 +1,10 @@
 //! Builders for `ESCAN` and `EPSCAN` requests.
 
-use sierradb_protocol::command::{EPScan, EScan, EScanFields};
+use sierradb_protocol::command::{EPScan, EScan};
 use sierradb_protocol::reply::{EventBatch, RowBatch, TaggedBatch};
 use sierradb_protocol::{
-    AnyCommand, Command, ErrorCode, FieldList, PartitionSelector, Quoted, Range, RangeEnd,
-    RangeStart, StreamId, parse_number,
+    Command, ErrorCode, FieldList, PartitionSelector, Quoted, Range, RangeEnd, RangeStart,
+    StreamId, parse_number,
 };
 use uuid::Uuid;
 
@@ -104,6 +104,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
             is_reversed: self.is_reversed,
             partition_key: self.partition_key,
             count: self.count,
+            fields: None,
         })
     }
 }
@@ -121,7 +122,7 @@ impl<C: SierraAnyCommandExt + ?Sized> EScanRequest<'_, C> {
     pub async fn execute_fields(self, fields: FieldList) -> Result<RowBatch, ClientError> {
         let client = self.client;
         let scan = self.into_scan()?;
-        let request = AnyCommand::EScanFields(EScanFields::new(scan.clone(), fields));
+        let request = Command::EScan(EScan { fields: Some(fields), ..scan.clone() });
         match client.run_any(request).await {
             Ok(reply) => return Ok(RowBatch::read(&reply, fields)?),
             // An older server rejects `FIELDS`, so retry without it. If a different argument was invalid, the retry

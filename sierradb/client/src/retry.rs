@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sierradb_protocol::command::{EWrite, Flag, Profile};
 use sierradb_protocol::id::default_partition_key;
-use sierradb_protocol::{AnyCommand, Command, ErrorCode, Key};
+use sierradb_protocol::{Command, ErrorCode, Key};
 
 use crate::error::ClientError;
 use crate::limits::REMOVAL_TIMEOUT;
@@ -14,20 +14,20 @@ use crate::system::new_event_id;
 ///
 /// Each generated id embeds a hint of the event's partition. The client does not know how the server derives partition
 /// keys from stream ids, so it assumes the `whole-name` key rule. A wrong hint only makes `EGET` slower.
-pub(crate) fn with_event_ids(mut command: AnyCommand) -> AnyCommand {
+pub(crate) fn with_event_ids(mut command: Command) -> Command {
     match &mut command {
-        AnyCommand::Base(Command::EAppend(append)) => {
+        Command::EAppend(append) => {
             let stream = &append.event.stream_id;
             let key = append.partition_key;
             let key = key.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
             append.event.event_id.get_or_insert_with(|| new_event_id(key));
         }
-        AnyCommand::Base(Command::EMAppend(append)) => {
+        Command::EMAppend(append) => {
             for event in &mut append.events {
                 event.event_id.get_or_insert_with(|| new_event_id(append.partition_key));
             }
         }
-        AnyCommand::EWrite(write) => assign_ids(write),
+        Command::EWrite(write) => assign_ids(write),
         _ => {}
     }
     command
@@ -51,23 +51,23 @@ fn assign_ids(write: &mut EWrite) {
 ///
 /// Returns false for `EGROUP`, because `spec` returns the parent command's entry, which lacks `Flag::Write`. Every
 /// `EGROUP` subcommand is safe to retry, and the application needs the last error, such as `NOTFOUND` for a lost lease.
-pub(crate) fn is_append(command: &AnyCommand) -> bool {
+pub(crate) fn is_append(command: &Command) -> bool {
     command.spec().flags.contains(&Flag::Write)
 }
 
 /// Returns true if `error` proves that neither this attempt nor an earlier one has stored the append.
-pub(crate) fn proves_not_stored(command: &AnyCommand, error: &ClientError) -> bool {
+pub(crate) fn proves_not_stored(command: &Command, error: &ClientError) -> bool {
     match error.code() {
         Some(ErrorCode::WrongVer | ErrorCode::DupEvent) => true,
         // During an upgrade, a new leader that runs an older release rejects `EWRITE` with `INVALIDARG`, although the
         // previous leader may have stored an earlier attempt. So this error proves nothing for `EWRITE`.
-        Some(ErrorCode::InvalidArg) => !matches!(command, AnyCommand::EWrite(_)),
+        Some(ErrorCode::InvalidArg) => !matches!(command, Command::EWrite(_)),
         _ => false,
     }
 }
 
 /// Returns how long the server may wait for events, or work on a removal, before it replies.
-pub(crate) fn blocking_time(command: &AnyCommand) -> Option<Duration> {
+pub(crate) fn blocking_time(command: &Command) -> Option<Duration> {
     let Profile { block_ms, is_long_running, .. } = Profile::of(command);
     if is_long_running {
         return Some(REMOVAL_TIMEOUT);
@@ -81,25 +81,21 @@ mod tests {
 
     use super::*;
 
-    fn parsed(line: &str) -> AnyCommand {
+    fn parsed(line: &str) -> Command {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        AnyCommand::from_args(&words).expect(line)
+        Command::from_args(&words).expect(line)
     }
 
     #[test]
     fn missing_event_ids_are_generated_with_the_partition_hash() {
-        let AnyCommand::Base(Command::EAppend(append)) =
-            with_event_ids(parsed("EAPPEND user-123 E"))
-        else {
+        let Command::EAppend(append) = with_event_ids(parsed("EAPPEND user-123 E")) else {
             panic!("an append")
         };
         let id = append.event.event_id.expect("it has one");
         assert_eq!(uuid_to_partition_hash(id), 61013);
         let key = "550e8400-e29b-41d4-a716-446655440000";
         let line = format!("EMAPPEND {key} a E EVENT_ID {key} b E");
-        let AnyCommand::Base(Command::EMAppend(append)) = with_event_ids(parsed(&line)) else {
-            panic!("an append")
-        };
+        let Command::EMAppend(append) = with_event_ids(parsed(&line)) else { panic!("an append") };
         let ids: Vec<_> =
             append.events.iter().map(|event| event.event_id.expect("an id")).collect();
         assert_eq!(ids.first().map(ToString::to_string).as_deref(), Some(key));
@@ -141,8 +137,7 @@ mod tests {
     fn a_write_gets_event_ids_unless_it_has_a_write_id() {
         let named = parsed("EWRITE w KEY k EVENT a E");
         assert_eq!(with_event_ids(named.clone()), named);
-        let AnyCommand::EWrite(mut write) = parsed("EWRITE * KEY user-123 EVENT a E EVENT b E")
-        else {
+        let Command::EWrite(mut write) = parsed("EWRITE * KEY user-123 EVENT a E EVENT b E") else {
             panic!("a write")
         };
         write.write_id = Some("*".into());

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use redis::aio::MultiplexedConnection;
 use sierradb_protocol::command::{EAck, EUnsub};
 use sierradb_protocol::reply::{Event, Frame, TaggedEvent};
-use sierradb_protocol::{AnyCommand, Command, Value};
+use sierradb_protocol::{Command, Value};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use uuid::Uuid;
@@ -120,7 +120,7 @@ impl SubscriptionHub {
     }
 
     /// Subscribes, and retries transient errors until the client's retry period ends.
-    async fn subscribe(&self, command: AnyCommand) -> Result<ServerFeed, ClientError> {
+    async fn subscribe(&self, command: Command) -> Result<ServerFeed, ClientError> {
         let mut attempts = Backoff::new(self.client.retry_period());
         loop {
             let error = match self.try_subscribe(&command).await {
@@ -133,7 +133,7 @@ impl SubscriptionHub {
         }
     }
 
-    async fn try_subscribe(&self, command: &AnyCommand) -> Result<ServerFeed, ClientError> {
+    async fn try_subscribe(&self, command: &Command) -> Result<ServerFeed, ClientError> {
         let mut pushes = self.connection().await?;
         let reply = match convert::send_command(&mut pushes.connection, command).await {
             Err(error @ ClientError::Connection(_)) => {
@@ -353,5 +353,5 @@ async fn run(
     connection: &mut MultiplexedConnection,
     command: Command,
 ) -> Result<Value, ClientError> {
-    convert::send_command(connection, &command.into()).await
+    convert::send_command(connection, &command).await
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use sierradb_protocol::command::EGroup;
 use sierradb_protocol::limits::LEASE_MIN_MS;
 use sierradb_protocol::reply::{GroupBatch, TaggedEvent};
-use sierradb_protocol::{AnyCommand, Delivery, ErrorCode};
+use sierradb_protocol::{Command, Delivery, ErrorCode};
 
 use crate::any_command::SierraAnyCommandExt;
 use crate::client::SierraClient;
@@ -126,7 +126,7 @@ impl SierraClient {
 struct Worker<'a, S, H> {
     client: SierraClient,
     group: &'a str,
-    read: AnyCommand,
+    read: Command,
     stop: StopSignal<'a, S>,
     handler: H,
 }

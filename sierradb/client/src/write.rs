@@ -1,7 +1,7 @@
 //! The builder for `EWRITE` requests.
 
 use sierradb_protocol::command::EWrite;
-use sierradb_protocol::{AnyCommand, Condition, ExpectedVersion, Selector, StreamId};
+use sierradb_protocol::{Command, Condition, ExpectedVersion, Selector, StreamId};
 use uuid::Uuid;
 
 use crate::error::ClientError;
@@ -94,14 +94,14 @@ impl EWriteRequest {
         self
     }
 
-    pub(crate) fn into_command(self) -> Result<AnyCommand, ClientError> {
+    pub(crate) fn into_command(self) -> Result<Command, ClientError> {
         let conditions = self.checks.into_iter().map(Check::into_condition);
         let conditions = conditions.collect::<Result<Vec<_>, _>>()?;
         Condition::check_all(&conditions)?;
         let events = self.events.into_iter().map(EWriteEvent::into_event);
         let events = events.collect::<Result<_, _>>()?;
         let key = self.key.map(KeyArgument::into_key).transpose()?;
-        Ok(AnyCommand::EWrite(EWrite::new(self.write_id.map(Into::into), key, conditions, events)))
+        Ok(Command::EWrite(EWrite::new(self.write_id.map(Into::into), key, conditions, events)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use sierradb_client::{AnyCommand, ClientOptions, SierraAnyCommandExt, SierraClient, Value};
+use sierradb_client::{ClientOptions, Command, SierraAnyCommandExt, SierraClient, Value};
 use sierradb_protocol::reply::Fields;
 use uuid::Uuid;
 
@@ -66,7 +66,7 @@ impl ServerConnection {
     pub(crate) fn call(&self, arguments: &[&str]) -> BoxFuture<'static, Result<Value>> {
         let arguments: Vec<_> =
             arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
-        let command = AnyCommand::from_args(&arguments).map_err(|error| {
+        let command = Command::from_args(&arguments).map_err(|error| {
             PageError::Invalid(visible(&format!("The request is invalid: {error}.")))
         });
         let client = self.client.clone();

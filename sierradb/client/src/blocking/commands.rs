@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::SierraClient;
 use crate::low_level::{
-    AllQuery, AnyCommand, Appended, ClientError, Command, Cursor, Delivery, EAppendOptions, EErase,
+    AllQuery, Appended, ClientError, Command, Cursor, Delivery, EAppendOptions, EErase,
     EMAppendEvent, ETrim, EWriteRequest, Erased, ErasureCursor, ErasurePage, Event, EventPage,
     FoundEvents, FoundPage, GroupBatch, GroupDefinition, GroupInfo, GroupQuery, KeyEvents,
     KeyQuery, LastEvent, ListedRule, Loaded, LoadedEvent, MultiAppended, ParkedStream, PartitionId,
@@ -65,7 +65,7 @@ blocking_methods! {
 blocking_methods! {
     SierraAnyCommandExt:
     /// Sends any request and returns its reply.
-    fn run_any(&self, command: AnyCommand) -> Value;
+    fn run_any(&self, command: Command) -> Value;
     /// Reads the version, name and payload of all events of a stream from version `start`.
     fn load_stream(&self, stream_id: &str, start: u64) -> Vec<LoadedEvent>;
     /// Returns a page of events from all partitions in a stable global order.

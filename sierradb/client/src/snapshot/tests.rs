@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use sierradb_protocol::command::EScan;
 use sierradb_protocol::reply::{PageHead, write_position};
-use sierradb_protocol::{AnyCommand, Command, PartitionId, RangeEnd, RangeStart, Value};
+use sierradb_protocol::{Command, PartitionId, RangeEnd, RangeStart, Value};
 use tokio::sync::Mutex;
 
 use super::*;
@@ -109,9 +109,9 @@ impl SierraAsyncClientExt for Model {
 }
 
 impl SierraAnyCommandExt for Model {
-    async fn run_any(&self, command: AnyCommand) -> Result<Value, ClientError> {
-        let AnyCommand::EScanFields(request) = command else { panic!("unexpected {command:?}") };
-        Ok(self.scan(&request.scan, Some(request.fields)).await)
+    async fn run_any(&self, command: Command) -> Result<Value, ClientError> {
+        let Command::EScan(scan) = command else { panic!("unexpected {command:?}") };
+        Ok(self.scan(&scan, scan.fields).await)
     }
 }
 

@@ -5,7 +5,7 @@ use sierradb_protocol::reply::{
     BucketLeader, BucketState, ClusterNode, ClusterStatus, Erased, ErasurePage, ListedRule,
     RetentionEstimate, TagPage, read_each,
 };
-use sierradb_protocol::{AnyCommand, Command, Value};
+use sierradb_protocol::{Command, Value};
 use uuid::Uuid;
 
 use super::erase;
@@ -22,7 +22,7 @@ use crate::retry::blocking_time;
 pub struct Admin(pub(super) KeyedSession);
 
 impl Admin {
-    async fn run(&self, command: AnyCommand) -> Result<Value, Error> {
+    async fn run(&self, command: Command) -> Result<Value, Error> {
         let block = blocking_time(&command).unwrap_or_default();
         let options =
             SendOptions { channel: ConnectionKind::Dedicated, block, ..SendOptions::default() };
@@ -30,7 +30,7 @@ impl Admin {
     }
 
     async fn run_cluster_command(&self, command: ECluster) -> Result<Value, Error> {
-        self.run(Command::ECluster(command).into()).await
+        self.run(Command::ECluster(command)).await
     }
 }
 

@@ -81,7 +81,7 @@ impl SubscriptionManager {
     ) -> Result<Subscription, ClientError> {
         let from = sequence.map_or(FollowFrom::Latest, FollowFrom::At);
         let partitions = PartitionSet::All;
-        self.epsub(EPSub { partitions, from, window: None, push: PushKind::Event }).await
+        self.epsub(EPSub { push: PushKind::Event, ..EPSub::new(partitions, from) }).await
     }
 
     /// Subscribes to all partitions, each starting at its sequence in `positions` (inclusive). Partitions that are not
@@ -103,7 +103,7 @@ impl SubscriptionManager {
             _ => FollowFrom::Map { entries, default: Some(0) },
         };
         let partitions = PartitionSet::All;
-        self.epsub(EPSub { partitions, from, window: None, push: PushKind::Event }).await
+        self.epsub(EPSub { push: PushKind::Event, ..EPSub::new(partitions, from) }).await
     }
 
     /// Subscribes to streams with a full `ESUB` request.
@@ -127,7 +127,8 @@ impl SubscriptionManager {
     ///
     /// Fails if the server rejects the request or the connection fails.
     pub async fn epsub(&mut self, request: EPSub) -> Result<Subscription, ClientError> {
-        self.epsub_filtered(request, Filter::default()).await
+        let filter = request.filter.clone();
+        self.epsub_filtered(request, filter).await
     }
 
     /// Subscribes to the events of some partitions that match a [`Filter`] or a single [`Selector`](crate::Selector).

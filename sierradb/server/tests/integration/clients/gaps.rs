@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 use sierradb_client::{
-    AnyCommand, ClientError, ExpectedVersion, SierraAnyCommandExt, SierraAsyncClientExt,
-    SierraClient,
+    ClientError, Command, ExpectedVersion, SierraAnyCommandExt, SierraAsyncClientExt, SierraClient,
 };
 
 use crate::clients::server::Server;
 
 async fn run(client: &SierraClient, line: &'static str) {
     let arguments: Vec<_> = line.split(' ').map(Bytes::from).collect();
-    client.run_any(AnyCommand::from_args(&arguments).unwrap()).await.unwrap();
+    client.run_any(Command::from_args(&arguments).unwrap()).await.unwrap();
 }
 
 fn first_version(error: &ClientError) -> u64 {

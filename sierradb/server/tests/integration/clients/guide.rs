@@ -177,7 +177,7 @@ fn a_subscription_keeps_its_filter_after_a_restart() {
     let server = Server::start();
     let client = connect(server.port);
     let (from, push) = (FollowFrom::Latest, PushKind::Event);
-    let request = EPSub { partitions: PartitionSet::All, from, window: None, push };
+    let request = EPSub { push, ..EPSub::new(PartitionSet::All, from) };
     let mut events = client.follow_filtered(request, Selector::new().tag("wanted")).unwrap();
     let mut write_and_receive = |version| {
         let event = |tag| EWriteEvent::new("s", "E").tag(tag);

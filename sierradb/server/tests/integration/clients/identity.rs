@@ -39,7 +39,7 @@ async fn a_client_refuses_to_reconnect_to_a_different_database() {
     assert_other_database(ClientOptions::new(&server.url()).database_id(stored).connect().await);
 
     assert_eq!(newcomer.acl_genpass().await.unwrap().len(), 64);
-    assert_eq!(newcomer.acl_dryrun("default", &Command::DbSize.into()).await.unwrap(), None);
+    assert_eq!(newcomer.acl_dryrun("default", &Command::DbSize).await.unwrap(), None);
 }
 
 #[test]

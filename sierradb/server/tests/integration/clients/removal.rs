@@ -15,7 +15,13 @@ fn client_can_erase_events_trim_streams_and_manage_retention_rules() {
     let (ids, stream) = ([(); 3].map(append).map(|it| it.event_id), || StreamId::new("s").unwrap());
     let estimate = client.eretain_dry_run(RetentionRule::new("s").count(1)).unwrap();
     assert_eq!((estimate.events, estimate.bytes), (2, 8));
-    assert_eq!(client.eerase(EErase::events([ids[0]]).reason("request 7")).unwrap().erased, 1);
+    assert_eq!(
+        client
+            .eerase(EErase { reason: Some("request 7".into()), ..EErase::events([ids[0]]) })
+            .unwrap()
+            .erased,
+        1
+    );
     assert_eq!(client.eerase(EErase::stream(stream())).unwrap().erased, 3);
 
     let rule = RetentionRule::new("s").count(10).bytes(1_000);
