@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb_protocol::command::{EWrite, Flag, Profile};
+use sierradb_protocol::command::{EWrite, Flag, Properties};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{Command, ErrorCode, Key};
 
@@ -68,7 +68,7 @@ pub(crate) fn proves_not_stored(command: &Command, error: &ClientError) -> bool 
 
 /// Returns how long the server may wait for events, or work on a removal, before it replies.
 pub(crate) fn blocking_time(command: &Command) -> Option<Duration> {
-    let Profile { block_ms, is_long_running, .. } = Profile::of(command);
+    let Properties { block_ms, is_long_running, .. } = Properties::of(command);
     if is_long_running {
         return Some(REMOVAL_TIMEOUT);
     }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sierradb_protocol::Command;
-use sierradb_protocol::command::{Acl, ClientCommand, Profile};
+use sierradb_protocol::command::{Acl, ClientCommand, Properties};
 
 use super::data::BundledLog;
 use super::record::{OmitReason, RecordedRequest, Recording};
@@ -100,7 +100,7 @@ fn request_steps<'a>(record: &'a Recording, values: &mut ArgSubstitutes) -> Vec<
         } else if command == Some(Command::Multi) {
             queueing.insert(id);
         }
-        let blocks = command.is_some_and(|it| Profile::of(&it).block_ms.is_some());
+        let blocks = command.is_some_and(|it| Properties::of(&it).block_ms.is_some());
         let at_us = op.end_us().saturating_add(if blocks { WAKE_US } else { 0 });
         items.push(TimedStep {
             step: obstacle.map_or(Step::Send(id, op), |reason| Step::Skip(id, op, reason)),

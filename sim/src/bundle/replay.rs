@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use sierradb_io::Io;
 use sierradb_io::sim::{SimConfig, SimHost, run_with};
-use sierradb_protocol::command::{AppendEvent, EGroup, ETrim, EWrite, Profile, WriteEvent};
+use sierradb_protocol::command::{AppendEvent, EGroup, ETrim, EWrite, Properties, WriteEvent};
 use sierradb_protocol::{Command, EventName, ExpectedVersion, GroupName, Key, StreamId};
 use sierradb_server::Server;
 use sierradb_server::config::Config;
@@ -135,7 +135,7 @@ impl Replay<'_> {
             Ok(command) => command,
             Err(reason) => return self.skip(id, op, reason).await,
         };
-        let blocks = Profile::of(&command).block_ms.is_some();
+        let blocks = Properties::of(&command).block_ms.is_some();
         self.wait_until(if blocks { op.end_us() } else { op.t_us }).await;
         if let Command::EGroup(EGroup::Read(read)) = &command
             && op.outcome == "ok"

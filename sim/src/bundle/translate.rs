@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    AllStart, EAll, EGroup, EWrite, GroupCreate, GroupSeek, GroupStart, Profile,
+    AllStart, EAll, EGroup, EWrite, GroupCreate, GroupSeek, GroupStart, Properties,
 };
 use sierradb_protocol::{Command, Cursor, Delivery, GroupName, PartitionId};
 
@@ -64,7 +64,7 @@ impl IdTranslator {
             _ => {}
         }
         let mut words = command.to_args();
-        if let Some(ms) = Profile::of(&command).block_ms {
+        if let Some(ms) = Properties::of(&command).block_ms {
             // The request is sent at the time of its original reply, when its wait was over.
             let at = words.windows(2).rposition(|it| *it == ["BLOCK", &ms.to_string()]);
             let at = at.map_or(words.len() - 1, |at| at + 1);

@@ -165,7 +165,7 @@ pub(super) fn is_harmless(request: &[Bytes]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use sierradb_protocol::command::{Needs, Profile};
+    use sierradb_protocol::command::{Needs, Properties};
 
     use super::*;
     use crate::oracle::acl::permissions::required_permissions;
@@ -176,7 +176,7 @@ mod tests {
         for entry in command_table::entries().flat_map(|entry| [entry; 20]) {
             let request = entry.random_request(rng, &mut ArgGenerator { preferred: None });
             let Ok(command) = Command::from_args(&request) else { continue };
-            if !matches!(Profile::of(&command).needs, Needs::Nothing) {
+            if !matches!(Properties::of(&command).needs, Needs::Nothing) {
                 let name = entry.command.name;
                 assert!(
                     required_permissions(&request).unwrap().len() > 1,

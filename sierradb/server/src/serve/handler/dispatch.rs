@@ -1,6 +1,6 @@
 //! Finds the partitions that a command touches, and calls its handler.
 
-use sierradb_protocol::command::{Command, ConfigQuery, Memory, ModuleQuery, Profile, Scope};
+use sierradb_protocol::command::{Command, ConfigQuery, Memory, ModuleQuery, Properties, Scope};
 use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::base::errors;
@@ -80,7 +80,7 @@ pub(crate) fn resolve_target(shared: &Shared, command: &Command) -> Target {
         let partition = database.partition_of_key(key.partition_key());
         Target::Append(key, partition)
     };
-    match Profile::of(command).scope {
+    match Properties::of(command).scope {
         Scope::AppendToStream(id) => append(AppendKey::for_stream(database.key_rule(), id)),
         Scope::AppendToKey(key) => append(AppendKey::Explicit(key)),
         Scope::Write(it) => write::resolve_target(shared, it).unwrap_or_else(Target::Refused),
@@ -102,7 +102,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> 
     if let Target::Refused(refusal) = target {
         return refused(refusal);
     }
-    if Profile::of(&command).is_audited {
+    if Properties::of(&command).is_audited {
         super::audit::log(caller, &command);
     }
     routing::count_forwarded(caller.shared, &command, &target);

@@ -12,7 +12,9 @@ use futures_util::FutureExt;
 use sierradb::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant};
 use sierradb_net::{OutputBuffer, ProtocolError};
-use sierradb_protocol::command::{ClientCommand, Command, LibraryAttribute, Profile, Spec, table};
+use sierradb_protocol::command::{
+    ClientCommand, Command, LibraryAttribute, Properties, Spec, table,
+};
 use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
@@ -287,11 +289,11 @@ impl Session {
     fn admit(&mut self, command: Command, now: Mono) {
         // A login is allowed after a refused `MULTI`, because its absence may be the cause.
         if self.state.is_multi_refused
-            && !Profile::of(&command).skips_queue
+            && !Properties::of(&command).skips_queue
             && !command.spec().runs_before_login()
         {
             self.reject(error_reply(&Refusal::AfterRefusedMulti), Some(command.spec()), now);
-        } else if self.state.multi.is_some() && !Profile::of(&command).skips_queue {
+        } else if self.state.multi.is_some() && !Properties::of(&command).skips_queue {
             self.queue_for_exec(command, now);
         } else {
             self.start_or_defer(command, now);
@@ -363,7 +365,7 @@ impl Session {
         let spec = command.spec();
         // Record the user of a long-lived request before checking its permissions. A concurrent ACL change then either
         // finds this connection in order to close it, or is visible to the permission check below.
-        if Profile::of(command).lasts && self.is_authenticated() {
+        if Properties::of(command).lasts && self.is_authenticated() {
             self.last_long_lived = Some(self.replies.next_slot_number());
             self.client.with_attributes(|named| {
                 named.long_lived_users.insert(named.user.clone());
@@ -496,8 +498,8 @@ impl Session {
                 }
             }
         }
-        let profile = Profile::of(&command);
-        if let Some(auth) = profile.login
+        let properties = Properties::of(&command);
+        if let Some(auth) = properties.login
             && let Some(hashed) = self.shared.users.prepare_login(&self.client, auth)
         {
             let command = Box::pin(async move {
@@ -509,8 +511,8 @@ impl Session {
         }
         let spec = command.spec();
         let mut before = self.request_info(Some(spec), now);
-        before.stream_id = profile.stream_id.cloned();
-        before.may_block = profile.may_block;
+        before.stream_id = properties.stream_id.cloned();
+        before.may_block = properties.may_block;
         if let Some(journal) = &mut self.request_log {
             let rule = self.shared.database.key_rule();
             journal.record_request(request_log::request_line(&command, &target, rule), now);

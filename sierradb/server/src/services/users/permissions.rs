@@ -1,11 +1,11 @@
-//! Checks that a user has the permissions that the [`Profile`] of a request requires.
+//! Checks that a user has the permissions that the [`Properties`] of a request require.
 //!
 //! Reading whole partitions requires read access to all streams, unless each alternative of the filter is limited to
 //! prefixes that the user may read. The server never silently omits forbidden streams from a read. Commands that return
 //! only counts require no stream access. The `EGET` handler does its own check, and finds only events that the user may
 //! read.
 
-use sierradb_protocol::command::{Acl, Command, EWrite, Entry, Needs, Pattern, Profile, Topic};
+use sierradb_protocol::command::{Acl, Command, EWrite, Entry, Needs, Pattern, Properties, Topic};
 use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
 
 use super::user::{Access, User, literal_prefix};
@@ -24,7 +24,7 @@ pub(crate) fn check(user: &User, command: &Command) -> Result<(), Refusal> {
     check_command(user, entry)?;
     let read = |stream_id| check_stream(user, Access::Read, stream_id);
     let write = |stream_id| check_stream(user, Access::Write, stream_id);
-    match Profile::of(command).needs {
+    match Properties::of(command).needs {
         Needs::Nothing => Ok(()),
         Needs::Command(name) => check_command(
             user,

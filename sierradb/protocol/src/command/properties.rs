@@ -1,9 +1,9 @@
 //! Defines the properties of every request in one place: the data that it accesses, the permissions that it requires,
 //! and how long it may wait.
 //!
-//! The server uses a [`Profile`] to check permissions, to order a connection's requests, and to fill the slow log and
+//! The server uses the [`Properties`] to check permissions, to order a connection's requests, and to fill the slow log and
 //! the audit log. The client uses it to choose timeouts. The `match` expressions here have no wildcard arm, so a new
-//! command does not compile until it has a profile.
+//! command does not compile until it is described.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
@@ -18,15 +18,15 @@ use crate::command::{
 use crate::{Filter, PartitionSelector, StreamId};
 
 const READ_ALL: Needs<'_> = Needs::ReadPrefix(b"");
-/// The profile of a request that never runs concurrently with other requests of its connection, and requires no stream
+/// The properties of a request that never runs concurrently with other requests of its connection, and requires no stream
 /// permissions.
-const EXCLUSIVE: Profile<'_> = Profile::new(Scope::Everything, Needs::Nothing);
-/// The profile of a request that is independent of other requests, and requires no stream permissions.
-const INDEPENDENT: Profile<'_> = Profile::new(Scope::Nothing, Needs::Nothing);
+const EXCLUSIVE: Properties<'_> = Properties::new(Scope::Everything, Needs::Nothing);
+/// The properties of a request that is independent of other requests, and requires no stream permissions.
+const INDEPENDENT: Properties<'_> = Properties::new(Scope::Nothing, Needs::Nothing);
 
 /// The properties of one request that do not depend on the state of the server.
 #[derive(Debug, Clone, Copy)]
-pub struct Profile<'a> {
+pub struct Properties<'a> {
     /// The data that the request touches.
     pub scope: Scope<'a>,
     /// The permissions that the request requires, in addition to permission to run its command.
@@ -102,8 +102,8 @@ pub enum Needs<'a> {
     WriteAndCheck(&'a EWrite),
 }
 
-impl<'a> Profile<'a> {
-    /// Returns the profile of `command`.
+impl<'a> Properties<'a> {
+    /// Returns the properties of `command`.
     #[inline]
     pub fn of(command: &'a Command) -> Self {
         match command {
@@ -206,14 +206,14 @@ impl<'a> Profile<'a> {
         }
     }
 
-    /// Returns the profile of an `EGROUP` subcommand. For an existing group, the handler checks read access to the
+    /// Returns the properties of an `EGROUP` subcommand. For an existing group, the handler checks read access to the
     /// group's streams after loading its filter.
     fn for_group_command(command: &'a EGroup) -> Self {
         match command {
             EGroup::Create(it) => Self { needs: Needs::Filter(&it.filter), ..EXCLUSIVE },
             // Also require permission for `EREAD`, so that `+@write` alone does not let a user read events.
             //
-            // The read profile allows the server to rerun the request. That is safe, because a repeated `EGROUP READ`
+            // As a read, this allows the server to rerun the request. That is safe, because a repeated `EGROUP READ`
             // returns the same batch to the consumer.
             EGroup::Read(it) => Self::read(Needs::Command("eread"), it.block_ms),
             // `EGROUP WAIT` with a timeout of 0 returns immediately, whereas a `block_ms` of 0 means waiting forever.
