@@ -80,9 +80,9 @@ impl From<&Search> for WireSearch {
 impl WireSearch {
     /// Returns the search, or `None` if it breaks a limit.
     pub(crate) fn into_search(self) -> Option<Search> {
-        let mut filter = Filter::default();
-        filter.alternatives = self.alternatives.into_iter().map(Into::into).collect();
-        (filter.since_ms, filter.omits_payload) = (self.since_ms, self.omits_payload);
+        let alternatives = self.alternatives.into_iter().map(Into::into).collect();
+        let filter =
+            Filter { alternatives, since_ms: self.since_ms, omits_payload: self.omits_payload };
         filter.check().ok()?;
         let search = Search::new(filter);
         Some(match self.key {

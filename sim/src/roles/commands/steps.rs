@@ -158,7 +158,7 @@ impl Client<'_> {
         match Command::from_args(&request) {
             // Unlike a plain `EBACKUP MOMENT`, this form pauses no appends.
             Ok(Command::EBackup(EBackup::Moment { no_pause: true })) => {
-                drop(self.queue_request(rng, request))
+                self.queue_request(rng, request);
             }
             Ok(_) if has_global_effect(&request) => {}
             // Skip commands that could switch users, because the permissions model must know each request's user when
