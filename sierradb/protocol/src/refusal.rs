@@ -43,6 +43,8 @@ pub enum Refusal {
     NoClusterSupport,
     #[error("No such client")]
     NoSuchClient,
+    #[error("max number of clients reached")]
+    TooManyClients,
     #[error("MULTI calls can not be nested")]
     NestedMulti,
     #[error("{command} without MULTI")]
@@ -438,6 +440,7 @@ impl Refusal {
             | Self::NoClusterSupport
             | Self::OrderedInCluster
             | Self::NoSuchClient
+            | Self::TooManyClients
             | Self::NestedMulti
             | Self::WithoutMulti { .. }
             | Self::NoWatch

@@ -30,6 +30,7 @@ fn redis_style_errors_have_the_documented_messages() {
         ),
         (Refusal::NoClusterSupport, "ERR This instance has cluster support disabled"),
         (Refusal::NoSuchClient, "ERR No such client"),
+        (Refusal::TooManyClients, "ERR max number of clients reached"),
         (Refusal::NestedMulti, "ERR MULTI calls can not be nested"),
         (Refusal::WithoutMulti { command: "EXEC" }, "ERR EXEC without MULTI"),
         (
