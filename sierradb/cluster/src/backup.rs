@@ -1,9 +1,8 @@
 //! Serves a backup of the whole cluster through any one node.
 //!
-//! The committed events of all buckets are counted twice. If both counts agree, they are a consistent snapshot: an
-//! event in the first count was sent before the second count began, so everything acknowledged before that event is in
-//! the second. This does not depend on leaders or clocks. To make the counts agree under load, all nodes are asked to
-//! [hold](crate::append::pause) new appends meanwhile.
+//! A backup is [cut](sierradb::backup::Cut) at the closed time of an ordered read. Counts that are consistent without
+//! such a time are two successive counts that agree: an event in the first was sent before the second began, so
+//! everything acknowledged before that event is in the second. That needs no append, but a moment without any.
 //!
 //! A backup reports its progress to one node, which sends it on to the others. Every node also sends what it knows after
 //! each greeting and at an interval, so that the report reaches nodes that were down or join later.
@@ -15,9 +14,8 @@ use sierradb::backup::{BackupError, Frames, LogPlace};
 use sierradb::{BackupReports, Feature, PartitionId, ReadError};
 use sierradb_io::{NodeId, site};
 
-use crate::append::AppendRouter;
 use crate::base::NodeContext;
-use crate::base::limits::{LAST_BACKUPS_INTERVAL, PAUSE_ATTEMPTS, PAUSE_TIMEOUT};
+use crate::base::limits::{LAST_BACKUPS_INTERVAL, STABLE_COUNT_TIMEOUT};
 use crate::message::Rpc;
 use crate::peers::Peers;
 use crate::read::ReadRouter;
@@ -25,21 +23,11 @@ use crate::replication::Replicas;
 
 const LAST_BACKUPS_SINCE_PROTOCOL: u32 = 4;
 
-/// A guard that resumes appends on all nodes when dropped.
-struct PauseGuard<'a>(&'a Backups);
-
-impl Drop for PauseGuard<'_> {
-    fn drop(&mut self) {
-        self.0.set_appends_paused(false);
-    }
-}
-
 /// Takes the snapshots of backups, and reads their frames.
 pub(crate) struct Backups {
     cx: Arc<NodeContext>,
     peers: Arc<Peers>,
     replicas: Arc<Replicas>,
-    appends: Arc<AppendRouter>,
     reads: Arc<ReadRouter>,
 }
 
@@ -48,10 +36,9 @@ impl Backups {
         cx: Arc<NodeContext>,
         peers: Arc<Peers>,
         replicas: Arc<Replicas>,
-        appends: Arc<AppendRouter>,
         reads: Arc<ReadRouter>,
     ) -> Arc<Self> {
-        Arc::new(Self { cx, peers, replicas, appends, reads })
+        Arc::new(Self { cx, peers, replicas, reads })
     }
 
     /// Reads the frames at `place` from the local replica, or else from another node.
@@ -69,49 +56,20 @@ impl Backups {
         self.call_voters(bucket_id, question, found).await.ok_or(error)
     }
 
-    /// Counts the committed events of all buckets until two consecutive counts agree, and returns the counts. Pauses
-    /// appends if needed.
-    pub(crate) async fn snapshot_counts(&self) -> Result<Vec<u64>, BackupError> {
-        let first = self.event_counts().await?;
-        if first == self.event_counts().await? {
-            return Ok(first);
-        }
-        for attempt in 0..PAUSE_ATTEMPTS.0 {
-            if attempt > 0 {
-                self.cx.io.sleep(PAUSE_ATTEMPTS.1).await;
+    /// Counts the committed events of all buckets until two consecutive counts agree. Counts never decrease, so no bucket
+    /// has changed in between.
+    pub(crate) async fn stable_counts(&self) -> Result<Vec<u64>, BackupError> {
+        let stable = async {
+            let mut before = self.event_counts().await?;
+            loop {
+                let counts = self.event_counts().await?;
+                if counts == before {
+                    return Ok(counts);
+                }
+                before = counts;
             }
-            let _hold = PauseGuard(self);
-            self.set_appends_paused(true);
-            if let Some(counts) = self.cx.io.timeout(PAUSE_TIMEOUT, self.count_until_stable()).await
-            {
-                return Ok(counts?);
-            }
-            self.cx.io.mark(site!("backup.hold_too_short"));
-        }
-        Err(BackupError::NoMoment)
-    }
-
-    /// Counts the committed events of all buckets repeatedly, until the same result appears twice in a row. Counts
-    /// never decrease, so no bucket has changed in between.
-    async fn count_until_stable(&self) -> Result<Vec<u64>, ReadError> {
-        let mut before = self.event_counts().await?;
-        loop {
-            let counts = self.event_counts().await?;
-            if counts == before {
-                return Ok(counts);
-            }
-            before = counts;
-        }
-    }
-
-    fn set_appends_paused(&self, is_on: bool) {
-        self.appends.pause.set_paused(&self.cx.io, is_on);
-        let nodes: Vec<NodeId> = self.peers.node_views().keys().copied().collect();
-        for node in nodes.into_iter().filter(|node| self.supports_backups(*node)) {
-            // Ignore send errors. A lost message only makes this snapshot attempt fail, or pauses the peer's appends a
-            // little longer.
-            self.peers.send(node, Rpc::Hold { is_on });
-        }
+        };
+        self.cx.io.timeout(STABLE_COUNT_TIMEOUT, stable).await.ok_or(BackupError::NoMoment)?
     }
 
     fn supports_backups(&self, node: NodeId) -> bool {

@@ -261,7 +261,7 @@ pub enum Refusal {
     Outrun { partition: PartitionId },
     // This message must not change: `sierradb backup`, from 0.5.0 on, recognises the error by its exact text.
     #[error(
-        "the logs did not stand still for a moment: try again; ECLUSTER STATUS shows the nodes"
+        "the logs did not stand still for a moment: add NOPAUSE, or use the sierradb backup of this release"
     )]
     NoMoment,
     #[error("there is no group '{group}': create it with EGROUP CREATE")]

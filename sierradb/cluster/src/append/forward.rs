@@ -24,7 +24,7 @@ use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
 
 use super::batch::{AppendBatch, AppendReply, ReplySender};
-use super::pause::AppendPause;
+
 use super::queue::{AppendQueue, QueueSlot};
 use crate::base::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
@@ -166,8 +166,6 @@ pub(crate) struct AppendRouter {
     pub(super) replicas: Arc<Replicas>,
     pub(super) leaders: Arc<Leaders>,
     queues: Vec<Arc<AppendQueue>>,
-    /// Pauses new appends while a backup takes its snapshot.
-    pub(crate) pause: AppendPause,
 }
 
 impl AppendRouter {
@@ -178,7 +176,7 @@ impl AppendRouter {
         leaders: Arc<Leaders>,
     ) -> Arc<Self> {
         let queues = (0..cx.database.bucket_count()).map(|_| Arc::default()).collect();
-        Arc::new(Self { cx, peers, replicas, leaders, queues, pause: AppendPause::default() })
+        Arc::new(Self { cx, peers, replicas, leaders, queues })
     }
 
     pub(crate) async fn append_events(
@@ -205,7 +203,6 @@ impl AppendRouter {
             let (this, line) = (Arc::clone(self), Arc::clone(line));
             let name = TaskName { role: "forwarded", key: bucket_id.into() };
             let body = async move {
-                this.pause.wait_until_resumed(&this.cx.io).await;
                 let Some(batch) = line.take_batch() else { return };
                 let forwarded = ForwardedBatch::new(bucket_id, batch, this.cx.append_timeout);
                 this.forward_with_retries(forwarded).await;

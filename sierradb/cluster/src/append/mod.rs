@@ -2,7 +2,7 @@
 //!
 //! Appends that start together for one bucket form a [`batch`]. Batches wait in the bucket's [`queue`], and [`forward`]
 //! sends each one and retries it until its deadline. Before a retry, [`retry_check`] asks the leader which appends are
-//! already stored. [`pause`] holds new appends briefly while a backup takes its snapshot.
+//! already stored.
 //!
 //! # Invariants
 //!
@@ -11,7 +11,7 @@
 
 mod batch;
 mod forward;
-mod pause;
+
 mod queue;
 mod retry_check;
 

@@ -229,12 +229,8 @@ pub const TABLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A replica that could not be opened or deleted is tried again after this long.
 pub const HOST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum time for which new appends are paused while a backup takes its snapshot.
-pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How many times a backup may pause appends for one snapshot, and the interval between pauses. If no pause yields a
-/// snapshot, the backup fails and can be retried.
-pub const PAUSE_ATTEMPTS: (u32, Duration) = (3, Duration::from_secs(1));
+/// How long a cluster counts its events for a plain `EBACKUP MOMENT`. If no two counts agree, the request fails.
+pub const STABLE_COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const _: () = assert!(PEER_READ_TIME.as_millis() * 2 <= CALL_TIMEOUT.as_millis());
 const _: () = assert!(MAX_DEFERRAL.as_millis() < TICK.as_millis());

@@ -94,7 +94,7 @@ pub(crate) enum Rpc {
         #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Names::is_empty")]
         Names,
     ),
-    /// Pauses or resumes new appends on the receiver. There is no reply.
+    /// Sent by 0.8.0 to pause appends for a backup. It is ignored.
     Hold { is_on: bool },
     /// Asks for a linearizable count of a bucket's events.
     Count { bucket_id: u16 },

@@ -347,7 +347,7 @@ impl NodeParts {
                 Rpc::Closed(closed.map(|it| (it.newest_ns, it.ends)))
             }),
             Rpc::Coordinate(request) => self.serve_coordinator(id, request),
-            Rpc::Hold { is_on } => self.appends.pause.set_paused(&self.cx.io, is_on),
+            Rpc::Hold { .. } => {}
             Rpc::LastBackups(reports) => {
                 let database = self.cx.database.clone();
                 database.merge_backup_reports(reports);

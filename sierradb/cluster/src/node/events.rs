@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Moment, Origin};
 use sierradb::{
     AppendError, AppendResult, Arrival, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
     Horizon, Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,
@@ -283,35 +283,51 @@ impl Node {
     }
 }
 
-impl Origin for Node {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
-        let events = self.parts.backups.snapshot_counts().await?;
-        Ok(Moment { database: self.database_id(), ..self.parts.cx.database.moment_of(events) })
+/// The source of a backup.
+impl Node {
+    /// Cuts the database at a closed time.
+    ///
+    /// # Errors
+    /// Fails if a bucket has no leader. If ordered reads cannot be enabled, the error is a [`BackupError::Origin`] that
+    /// holds an [`EnableError`](crate::EnableError).
+    pub async fn closed_cut(&self) -> Result<Cut, BackupError> {
+        let enabled = self.enable_feature(Feature::Order).await;
+        enabled.map_err(|error| BackupError::Origin(error.into()))?;
+        self.cut_with(async { Ok(self.parts.backups.event_counts().await?) }).await
     }
 
-    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+    /// Returns counts that are consistent by themselves, with a closed time if the cluster can close one.
+    ///
+    /// # Errors
+    /// Fails with [`BackupError::NoMoment`] if appends never stop for the time of two counts.
+    pub async fn stable_cut(&self) -> Result<Cut, BackupError> {
+        let count = || self.parts.backups.stable_counts();
+        if self.parts.features.is_enabled(self.read_mode(), Feature::Order).await {
+            match self.cut_with(count()).await {
+                cut @ (Ok(_) | Err(BackupError::NoMoment)) => return cut,
+                Err(_) => {}
+            }
+        }
+        Ok(Cut { moment: self.moment_of(count().await?), closed: None })
+    }
+
+    /// Reads committed frames for a backup, from any replica.
+    ///
+    /// # Errors
+    /// Fails if no replica has a valid frame at `place`.
+    pub async fn frames(&self, place: LogPlace) -> Result<Frames, BackupError> {
         self.parts.backups.read_frames(place).await
     }
 
-    /// If [`CutKind::NoPause`] cannot enable ordered reads, the error is a [`BackupError::Origin`] that holds an
-    /// [`EnableError`](crate::EnableError).
-    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
-        let (node, parts) = (&*self, &self.parts);
-        if kind == CutKind::NoPause {
-            let enabled = node.enable_feature(Feature::Order).await;
-            enabled.map_err(|error| BackupError::Origin(error.into()))?;
-        } else if !parts.features.is_enabled(node.read_mode(), Feature::Order).await {
-            // A plain backup must not enable a feature, which would prevent a downgrade.
-            return Ok(Cut::new(self.moment().await?, None));
-        }
-        let close = || async { Ok(node.ordered_horizon().await?.time_ns) };
-        let count = async {
-            let events = match kind {
-                CutKind::NoPause => parts.backups.event_counts().await?,
-                _ => parts.backups.snapshot_counts().await?,
-            };
-            Ok(Moment { database: node.database_id(), ..parts.cx.database.moment_of(events) })
-        };
-        Cut::take(&parts.cx.io, kind, close, count).await
+    async fn cut_with(
+        &self,
+        count: impl Future<Output = Result<Vec<u64>, BackupError>>,
+    ) -> Result<Cut, BackupError> {
+        let close = || async { Ok(self.ordered_horizon().await?.time_ns) };
+        Cut::take(&self.parts.cx.io, close, async { Ok(self.moment_of(count.await?)) }).await
+    }
+
+    fn moment_of(&self, events: Vec<u64>) -> Moment {
+        Moment { database: self.database_id(), ..self.parts.cx.database.moment_of(events) }
     }
 }

@@ -99,13 +99,7 @@ impl Node {
             leaders.clone(),
             repairs.clone(),
         );
-        let backups = Backups::new(
-            cx.clone(),
-            peers.clone(),
-            replicas.clone(),
-            appends.clone(),
-            reads.clone(),
-        );
+        let backups = Backups::new(cx.clone(), peers.clone(), replicas.clone(), reads.clone());
         let features = FeatureFlags::new(cx.clone(), peers.clone(), appends.clone(), reads.clone());
         let table = TableManager::new(
             cx.clone(),

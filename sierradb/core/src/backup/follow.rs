@@ -1,9 +1,5 @@
 //! A continuous backup: a run that does not end after its first snapshot, but adds one every few seconds.
 //!
-//! Its cuts never pause appends. The origin closes an append time, and each log is copied up to its first event after
-//! that time. Notes before that event are copied whatever their times, because on an idle database no later event would
-//! ever bring an erasure into the backup.
-//!
 //! Erasing, verifying and pruning can take long, so they run in [`BackupRun::while_following`], beside the copy.
 //!
 //! # Invariants
@@ -21,7 +17,7 @@ use sierradb_io::{Io, Mono, Shutdown, site};
 use super::catalog::UnappliedStart;
 use super::error::BackupError;
 use super::objects::Location;
-use super::origin::{Cut, CutKind, Moment, Origin};
+use super::origin::{Cut, Moment, Origin};
 use super::ranges::SequenceRanges;
 use super::report::{OnReport, Report};
 use super::run::{BackupOptions, BackupRun, run_backup};
@@ -273,8 +269,7 @@ impl<O: Origin> BackupRun<'_, O> {
         let Some(following) = self.begun() else { return Ok(None) };
         let is_last = following.stop.is_cancelled();
         following.cut.restart(io);
-        let Some(cut) = io.timeout(CUT_TIMEOUT, self.origin.inner.cut(CutKind::NoPause)).await
-        else {
+        let Some(cut) = io.timeout(CUT_TIMEOUT, self.origin.inner.cut()).await else {
             self.following.iter_mut().for_each(|it| it.cut.restart(io));
             return Ok(None);
         };

@@ -1,7 +1,7 @@
 //! Incremental backups of a running database with [`back_up_to`], and restores from them with [`restore_from`].
 //!
 //! A log only grows, so a backup is a *mirror* of all logs that grows with them. Each run asks its [`Origin`] for a
-//! snapshot (a [`Moment`]), copies the new frames up to there, checks each frame and its link to the one before, syncs, and
+//! [`Cut`], copies the new frames up to there, checks each frame and its link to the one before, syncs, and
 //! then lists the snapshot in the catalog. The next run resumes an interrupted one. [`follow`] is a run that keeps adding
 //! snapshots.
 //!
@@ -76,7 +76,7 @@ pub use error::BackupError;
 pub use follow::follow;
 pub use fork::Fork;
 pub use objects::Location;
-pub use origin::{Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
+pub use origin::{Closed, Cut, Frames, LogPlace, Moment, Origin};
 pub use point::{PointError, RestorePoint, RestoreRange};
 pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore_from};

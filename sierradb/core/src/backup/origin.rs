@@ -11,9 +11,8 @@ use crate::base::options::DatabaseOptions;
 
 /// The source of a backup: a database, a cluster node, or a connection to either.
 pub trait Origin {
-    /// Returns a snapshot with every append that was acknowledged before this call. If it includes an event, it also
-    /// includes all events that were acknowledged before that event was sent.
-    fn moment(&mut self) -> impl Future<Output = Result<Moment, BackupError>> + Send;
+    /// Returns a cut with every append that was acknowledged before this call.
+    fn cut(&mut self) -> impl Future<Output = Result<Cut, BackupError>> + Send;
 
     /// Returns at least one committed frame after `place`. Content that was erased before this call is redacted.
     fn frames(
@@ -21,36 +20,20 @@ pub trait Origin {
         place: LogPlace,
     ) -> impl Future<Output = Result<Frames, BackupError>> + Send;
 
-    /// Like [`Self::moment`], but also says up to which append time the snapshot is complete, if the origin knows that.
-    fn cut(&mut self, _kind: CutKind) -> impl Future<Output = Result<Cut, BackupError>> + Send {
-        let moment = self.moment();
-        async move { Ok(Cut::new(moment.await?, None)) }
-    }
-
     /// Tells the origin that a backup durably holds everything up to `moment`.
     fn record_backup(&mut self, _moment: &Moment) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }
 
-/// How the events of a [`Cut`] are counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum CutKind {
-    /// The counts are a consistent snapshot, as those of [`Origin::moment`] are.
-    Snapshot,
-    /// Appends are never paused, so the counts are only upper bounds. The cut must have a closed time, and only the
-    /// events up to that time are consistent.
-    NoPause,
-}
-
-/// The event counts of a database, with the append time up to which they are complete.
+/// The end of a snapshot. A backup copies each log up to its first event after the closed time, so appends go on while
+/// the cut is taken, and the snapshot is a prefix of the order of all events.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Cut {
-    /// The counts.
+    /// The event counts, which can include events after the closed time.
     pub moment: Moment,
-    /// `None` if the origin could not close a time.
+    /// `None` if the origin cannot close a time, as with a failed disk. The counts are then consistent by themselves: with
+    /// an event, they include all that were acknowledged before it was sent.
     pub closed: Option<Closed>,
 }
 
@@ -66,38 +49,25 @@ pub struct Closed {
 }
 
 impl Cut {
-    /// Combines counts with a time that was closed before they were taken.
-    pub fn new(moment: Moment, closed: Option<Closed>) -> Self {
-        Self { moment, closed }
-    }
-
     /// Takes a cut of an origin. `close` closes the newest append time after waiting for the appends in flight, and
     /// `count` counts the events.
     ///
     /// # Errors
-    /// Fails if `count` does. A failure of `close` is an error only with [`CutKind::NoPause`].
-    #[doc(hidden)]
+    /// Fails if the first `close` or `count` does.
     pub async fn take<C: Future<Output = Result<u64, BackupError>>>(
         io: &Io,
-        kind: CutKind,
         close: impl Fn() -> C,
         count: impl Future<Output = Result<Moment, BackupError>>,
     ) -> Result<Self, BackupError> {
         let wall_ms = io.clock().wall().0.saturating_sub(1);
-        let mut closed = match close().await {
-            Ok(time_ns) => Some(Closed { time_ns, wall_ms }),
-            Err(error) if kind == CutKind::NoPause => return Err(error),
-            Err(_) => None,
-        };
+        let mut closed = Closed { time_ns: close().await?, wall_ms };
         let moment = count.await?;
         // An idle database is complete up to the time of the snapshot, which is the time that users see.
-        if let Some(closed) = closed.as_mut().filter(|_| kind == CutKind::Snapshot) {
-            io.sleep(Duration::from_millis(1)).await;
-            if close().await.is_ok_and(|time_ns| time_ns == closed.time_ns) {
-                closed.wall_ms = moment.time_ms;
-            }
+        io.sleep(Duration::from_millis(1)).await;
+        if close().await.is_ok_and(|time_ns| time_ns == closed.time_ns) {
+            closed.wall_ms = moment.time_ms;
         }
-        Ok(Self { moment, closed })
+        Ok(Self { moment, closed: Some(closed) })
     }
 }
 

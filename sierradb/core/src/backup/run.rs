@@ -24,7 +24,7 @@ use super::files::LogFiles;
 use super::follow::Following;
 use super::objects::pieces::small_piece_bytes;
 use super::objects::{Location, ObjectMirror, PieceWriter, resolve_error};
-use super::origin::{Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
+use super::origin::{Closed, Cut, Frames, LogPlace, Moment, Origin};
 use super::report::{OnReport, Progress, Report};
 use super::source::verified_header;
 use super::target::{self, TargetDisk};
@@ -120,8 +120,7 @@ pub(super) async fn run_backup(
         Some(objects) => (None, objects.prepare_backup(on_report).await?),
         None => (Some(lock(io, dir).await?), Catalog::load(io, dir).await?),
     };
-    let kind = if following.is_some() { CutKind::NoPause } else { CutKind::Snapshot };
-    let cut = origin.cut(kind).await?;
+    let cut = origin.cut().await?;
     let moment = cut.moment.clone();
     if let (Some(objects), Some(_)) = (&objects, &following) {
         objects.remember_small_pieces();
@@ -183,7 +182,7 @@ pub(super) async fn run_backup(
     run.objects.as_deref().map_or(Ok(()), ObjectMirror::require_deleted)?;
     disk.report_skipped_sync(&mut |it| (run.on_report)(it));
     run.origin.inner.record_backup(&moment).await;
-    Ok(BackedUp { moment, added })
+    Ok(added)
 }
 
 /// Locks `dir`, which must be empty or a backup.
@@ -206,7 +205,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         LogFiles { append_lock, ..LogFiles::new(self.io, self.dir, self.objects.clone(), end) }
     }
 
-    async fn add_snapshot(&mut self, cut: &Cut) -> Result<Progress, BackupError> {
+    async fn add_snapshot(&mut self, cut: &Cut) -> Result<BackedUp, BackupError> {
         let moment = &cut.moment;
         if let Some(fault) = self.catalog.fault.take() {
             (self.on_report)(Report::SpareCatalogUsed(fault));
@@ -246,7 +245,7 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         if self.objects.is_some() {
             self.save_with_spare().await?; // deletes the pieces that this run has replaced
         }
-        Ok(added)
+        Ok(BackedUp { moment: snapshot, added })
     }
 
     /// Lists the copied logs as the snapshot of `cut`, and returns that.
@@ -336,10 +335,10 @@ impl<'a, O: Origin> BackupRun<'a, O> {
 
     /// Copies new frames from the source database until every backed-up log reaches `cut`. Durable on return.
     pub(super) async fn copy_logs(&mut self, cut: &Cut) -> Result<Progress, BackupError> {
-        let closed_ns = match self.following {
-            Some(_) => Some(cut.closed.ok_or(BackupError::NotClosed)?.time_ns),
-            None => None,
-        };
+        let closed_ns = cut.closed.map(|it| it.time_ns);
+        if closed_ns.is_none() && self.following.is_some() {
+            return Err(BackupError::NotClosed);
+        }
         let _appends = Arc::clone(&self.append_lock).lock_owned().await;
         let ends = self.catalog.log_ends();
         let had: u64 = ends.iter().map(|log| log.events).sum();
@@ -401,7 +400,9 @@ impl<'a, O: Origin> BackupRun<'a, O> {
                 copy.full_segments.push(place);
             }
             // A continuous backup has no time to search all segments for the targets of an erasure.
-            if let Some((ranges, end)) = writer.full_ranges.take().filter(|_| closed_ns.is_some()) {
+            if let Some((ranges, end)) =
+                writer.full_ranges.take().filter(|_| self.following.is_some())
+            {
                 ranges.store(&self.log_files(writer.log), place.segment, end).await?;
             }
             (self.on_report)(Report::Copying(*progress));
@@ -516,7 +517,8 @@ impl<'a, O: Origin> BackupRun<'a, O> {
 }
 
 /// Returns how many events `log` has with those of `frames` that precede the first event after `closed_ns`, or `None` if
-/// `frames` have no such event.
+/// `frames` have no such event. Notes before that event count whatever their times, because on an idle database no later
+/// event would ever bring an erasure into the backup.
 fn count_closed(frames: &Frames, log: &CopyEnd, closed_ns: u64) -> Option<u64> {
     let (mut events, partition_count) = (log.events, log.segment.header().partition_count);
     for frame in frame::decode_all(&frames.bytes) {

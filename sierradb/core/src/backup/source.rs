@@ -7,7 +7,7 @@ use sierradb_io::File;
 use sierradb_protocol::PartitionId;
 
 use super::error::BackupError;
-use super::origin::{Cut, CutKind, Frames, LogPlace, Moment, Origin};
+use super::origin::{Cut, Frames, LogPlace, Moment, Origin};
 use crate::base::error::ReadError;
 use crate::base::knobs::BACKUP_READ_BYTES;
 use crate::bucket::state::Bucket;
@@ -19,7 +19,34 @@ use crate::store::database::Database;
 
 /// Backs up a standalone database. A cluster is backed up through one of its nodes instead.
 impl Origin for Database {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
+    async fn cut(&mut self) -> Result<Cut, BackupError> {
+        match self.closed_cut().await {
+            Ok(cut) => Ok(cut),
+            Err(_) => Ok(Cut { moment: self.count_all()?, closed: None }),
+        }
+    }
+
+    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+        self.frames_at(place).await
+    }
+}
+
+/// Methods that a cluster node uses to implement [`Origin`] for backups.
+#[doc(hidden)]
+impl Database {
+    /// Cuts a standalone database at a closed time.
+    ///
+    /// # Errors
+    /// Fails if the appends in flight have no outcome, or corruption hides the end of a log.
+    pub async fn closed_cut(&self) -> Result<Cut, BackupError> {
+        let close = || async {
+            self.horizon().await?; // waits for the appends in flight, so that the next horizon includes them
+            Ok(self.horizon().await?.time_ns)
+        };
+        Cut::take(&self.store.io, close, async { Ok(self.count_all()?) }).await
+    }
+
+    fn count_all(&self) -> Result<Moment, ReadError> {
         let buckets = (0..self.bucket_count()).map(|bucket_id| self.open_bucket(bucket_id));
         let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
         // Lock the segments of all buckets at once for a consistent count: events become visible under these locks
@@ -30,23 +57,6 @@ impl Origin for Database {
         Ok(self.moment_of(events.collect::<Result<_, _>>()?))
     }
 
-    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
-        self.frames_at(place).await
-    }
-
-    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
-        let database = self.clone();
-        let close = || async {
-            database.horizon().await?; // waits for the appends in flight, so that the next horizon includes them
-            Ok(database.horizon().await?.time_ns)
-        };
-        Cut::take(&database.store.io, kind, close, self.moment()).await
-    }
-}
-
-/// Methods that a cluster node uses to implement [`Origin`] for backups.
-#[doc(hidden)]
-impl Database {
     /// Builds a snapshot at the current time from the event count of each bucket.
     pub fn moment_of(&self, events: Vec<u64>) -> Moment {
         let settings = self.store.settings();

@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Moment, Origin};
 use sierradb::note::NoteStream;
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
@@ -546,25 +546,21 @@ impl Store {
     }
 }
 
-impl Origin for Store {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
-        match &mut self.node {
-            Some(node) => node.moment().await,
-            None => self.database.moment().await,
+impl Store {
+    /// Cuts the database for a backup. With `is_consistent`, the counts must be a snapshot without the closed time.
+    pub(crate) async fn backup_cut(&self, is_consistent: bool) -> Result<Cut, BackupError> {
+        match (&self.node, is_consistent) {
+            (Some(node), false) => node.closed_cut().await,
+            (Some(node), true) => node.stable_cut().await,
+            (None, false) => self.database.closed_cut().await,
+            (None, true) => self.database.clone().cut().await,
         }
     }
 
-    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
-        match &mut self.node {
+    pub(crate) async fn frames(&self, place: LogPlace) -> Result<Frames, BackupError> {
+        match &self.node {
             Some(node) => node.frames(place).await,
-            None => self.database.frames(place).await,
-        }
-    }
-
-    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
-        match &mut self.node {
-            Some(node) => node.cut(kind).await,
-            None => self.database.cut(kind).await,
+            None => self.database.frames_at(place).await,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb::backup::{
-    BackupError, BackupOptions, Frames, Location, LogPlace, Moment, Origin, Pace, Report,
+    BackupError, BackupOptions, Cut, Frames, Location, LogPlace, Moment, Origin, Pace, Report,
     RestoreOptions, Restored, back_up_to, back_up_with, check, inspect, restore_with,
 };
 use sierradb::removal::Removal;
@@ -34,8 +34,8 @@ pub(super) struct ChangedOrigin {
 }
 
 impl Origin for ChangedOrigin {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
-        Ok(self.snapshot.clone())
+    async fn cut(&mut self) -> Result<Cut, BackupError> {
+        Ok(Cut { moment: self.snapshot.clone(), closed: None })
     }
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
@@ -406,7 +406,7 @@ fn backup_repair_does_not_upgrade_the_format_for_a_trim_made_after_the_snapshot(
         back_up(&world).await;
         assert!(world.host.flip_bit(FIRST, 4100, 0));
         let origin =
-            ChangedOrigin { db: world.db.clone(), snapshot: world.db.moment().await.unwrap() };
+            ChangedOrigin { db: world.db.clone(), snapshot: world.db.cut().await.unwrap().moment };
         world.remove(Removal::Trim, |_| true).await;
         run_backup(&world, origin, Pace::default()).await;
         assert_eq!(world.host.mark_hits("backup.segment_repaired"), 1);

@@ -215,7 +215,7 @@ fn a_snapshot_stays_until_it_is_older_than_the_limit() {
         back_up(&world, None).await;
         append_text(&mut world, 1).await;
         let taken_ms = check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap()[0].time_ms;
-        let mut snapshot = world.db.clone().moment().await.unwrap();
+        let mut snapshot = world.db.clone().cut().await.unwrap().moment;
         snapshot.time_ms = taken_ms + 1_000;
         world.idle().await;
         let (mut origin, mut options) =

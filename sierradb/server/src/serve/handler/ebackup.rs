@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb::Feature;
-use sierradb::backup::{BackupError, Cut, CutKind, Frames, LogPlace, Origin};
+use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Origin};
 use sierradb_cluster::EnableError;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::EBackup;
@@ -24,8 +24,7 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
     let store = caller.shared.database.clone();
     let future: sierradb_io::Fut<'static, Reply> = match command {
         EBackup::Help => return Work::Done(Reply::Help("EBACKUP")),
-        EBackup::Moment { no_pause: false } => return cut(caller, CutKind::Snapshot),
-        EBackup::Moment { no_pause: true } => return cut(caller, CutKind::NoPause),
+        EBackup::Moment { no_pause } => return cut(caller, !no_pause),
         EBackup::Done { database, .. } if database != store.database_id() => {
             return Work::Done(
                 Refusal::WrongDatabaseId { expected: database, found: store.database_id() }.into(),
@@ -56,11 +55,11 @@ pub(crate) fn run(caller: &Caller<'_>, command: EBackup) -> Work {
 }
 
 /// Runs `EBACKUP MOMENT`, with or without `NOPAUSE`.
-fn cut(caller: &Caller<'_>, kind: CutKind) -> Work {
+fn cut(caller: &Caller<'_>, is_consistent: bool) -> Work {
     let shared = Arc::clone(caller.shared);
     let future = Box::pin(async move {
         users::sync_task::flush_to_log(&shared.user_service).await;
-        let cut = shared.database.clone().cut(kind).await;
+        let cut = shared.database.backup_cut(is_consistent).await;
         let [(_, plain), (_, followed)] = shared.database.local().backup_reports();
         let backups = [("last_backup", plain), ("last_followed_backup", followed)];
         cut.map_or_else(error_reply, |it| cut_reply(&it, backups))

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use sierradb::backup::{BackupError, Closed, Cut, CutKind, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Closed, Cut, Frames, LogPlace, Moment, Origin};
 use sierradb_io::{Io, Mono};
 use sierradb_protocol::command::EBackup;
 use sierradb_protocol::reply::{Fields, ReplyError};
@@ -93,14 +93,23 @@ impl<'a> RemoteSource<'a> {
 
     /// Asks which backups the server knows of. It takes a snapshot for that, because the user may be permitted nothing else.
     pub(super) async fn earlier_backups(&mut self) -> Result<EarlierBackups, BackupError> {
-        let kind = if self.is_following { CutKind::NoPause } else { CutKind::Snapshot };
-        let reply = self.request(&cut_request(kind)).await.map_err(to_backup_error)?;
+        let reply = self.request_cut().await?;
         let fields = Fields::of(&reply).map_err(|_| unexpected_reply())?;
         let has = |name| fields.get(name).is_ok();
         Ok(EarlierBackups {
             has_plain: has("last_backup"),
             has_followed: has("last_followed_backup"),
         })
+    }
+
+    async fn request_cut(&mut self) -> Result<Value, BackupError> {
+        let cut = |no_pause| Command::EBackup(EBackup::Moment { no_pause });
+        let reply = match self.request(&cut(true)).await {
+            // A database with a failed or full disk may be unable to close a time, and needs its backup most.
+            Err(RespError::Refused { .. }) if !self.is_following => self.request(&cut(false)).await,
+            reply => reply,
+        };
+        reply.map_err(to_backup_error)
     }
 
     /// Sends a request to one server after the other. It retries transient errors for [`REPLY_TIMEOUT`] in total, or in a
@@ -119,12 +128,8 @@ impl<'a> RemoteSource<'a> {
                 }
                 Err(error) => error,
             };
-            // Every node reads from any replica, so another one would fail in the same way. And each attempt of a plain
-            // snapshot pauses appends on all nodes.
-            if let RespError::Refused { code, .. } = &error
-                && (*code == ErrorCode::ReadErr
-                    || (*code == ErrorCode::TryAgain && !self.is_following))
-            {
+            // Every node reads from any replica, so another one would fail in the same way.
+            if let RespError::Refused { code: ErrorCode::ReadErr, .. } = &error {
                 return Err(error);
             }
             (failures, refusals) =
@@ -201,12 +206,8 @@ impl<'a> RemoteSource<'a> {
 }
 
 impl Origin for RemoteSource<'_> {
-    async fn moment(&mut self) -> Result<Moment, BackupError> {
-        Ok(self.cut(CutKind::Snapshot).await?.moment)
-    }
-
-    async fn cut(&mut self, kind: CutKind) -> Result<Cut, BackupError> {
-        let reply = self.request(&cut_request(kind)).await.map_err(to_backup_error)?;
+    async fn cut(&mut self) -> Result<Cut, BackupError> {
+        let reply = self.request_cut().await?;
         decode_cut(&reply).map_err(|_| unexpected_reply())
     }
 
@@ -262,10 +263,6 @@ impl Origin for RemoteSource<'_> {
     }
 }
 
-fn cut_request(kind: CutKind) -> Command {
-    Command::EBackup(EBackup::Moment { no_pause: matches!(kind, CutKind::NoPause) })
-}
-
 fn decode_cut(reply: &Value) -> Result<Cut, ReplyError> {
     let fields = Fields::of(reply)?;
     let closed = match (fields.get("closed_ns"), fields.get("closed_wall")) {
@@ -285,7 +282,7 @@ fn decode_cut(reply: &Value) -> Result<Cut, ReplyError> {
             .map(Value::number)
             .collect::<Result<_, _>>()?,
     };
-    Ok(Cut::new(moment, closed))
+    Ok(Cut { moment, closed })
 }
 
 fn unexpected_reply() -> BackupError {
