@@ -14,7 +14,7 @@ use super::mirror::Mirror;
 use super::objects::{Location, ObjectMirror, resolve_error};
 use super::origin::Moment;
 use super::point::{LogTimes, RestoreRange, restore_range};
-use super::report::{Corruption, OnProgress, OnReport, Progress, Report};
+use super::report::{Corruption, OnReport, Progress, Report};
 use super::target::TargetDisk;
 use super::trims::TrimReplay;
 use crate::base::features::Feature;
@@ -41,40 +41,12 @@ pub struct Inspection {
     pub range: Option<RestoreRange>,
 }
 
-/// Verifies the whole backup in `dir`, and returns its snapshots, oldest first.
-///
-/// # Errors
-/// Fails with [`BackupError::Damaged`] if any file is corrupt, and otherwise in the same cases as [`inspect`].
-pub async fn check(
-    io: &Io,
-    dir: &Path,
-    on_progress: OnProgress<'_>,
-) -> Result<Vec<Moment>, BackupError> {
-    let inspection = verify_mirror(io, dir, None, &mut |progress, _| on_progress(progress)).await?;
-    match inspection.corrupt.first() {
-        Some(fault) => Err(BackupError::Damaged { dir: dir.to_owned(), cause: fault.to_string() }),
-        None => Ok(inspection.good),
-    }
-}
-
-/// Reads all of the mirror in `dir`. Corrupt segments are marked, so that the next backup into `dir` repairs them or fails.
+/// Reads all of a mirror. Corrupt segments are marked, so that the next backup repairs them or fails.
 /// Nothing else is written, and a backup may run at the same time.
 ///
 /// # Errors
 /// [`BackupError`] if there is no finished backup, both copies of its catalog are corrupt, or the disk fails.
-pub async fn inspect(
-    io: &Io,
-    dir: &Path,
-    on_report: OnReport<'_>,
-) -> Result<Inspection, BackupError> {
-    inspect_at(io, Location::Directory(dir), on_report).await
-}
-
-/// Like [`inspect`], for a backup at any location.
-///
-/// # Errors
-/// Fails like [`inspect`].
-pub fn inspect_at<'a>(
+pub fn inspect<'a>(
     io: &'a Io,
     location: Location<'a>,
     on_report: OnReport<'a>,

@@ -62,7 +62,7 @@ mod rewrite;
 mod run;
 mod salvage;
 mod scrub;
-mod shorthands;
+
 mod source;
 mod split;
 mod staging;
@@ -70,7 +70,7 @@ mod target;
 mod trims;
 
 pub use access::{AccessFile, AccessFiles, AccessNotes};
-pub use check::{Inspection, check, inspect, inspect_at};
+pub use check::{Inspection, inspect};
 pub use copy::Pace;
 pub use error::BackupError;
 pub use follow::follow;
@@ -78,15 +78,10 @@ pub use fork::Fork;
 pub use objects::Location;
 pub use origin::{Closed, Cut, Frames, LogPlace, Moment, Origin};
 pub use point::{PointError, RestorePoint, RestoreRange};
-pub use report::{Corruption, OnProgress, OnReport, Progress, Report};
+pub use report::{Corruption, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore_from};
 pub use run::{BackedUp, BackupOptions, back_up_to};
-pub use shorthands::{back_up, back_up_with, restore, restore_with};
-#[doc(hidden)]
-pub use {
-    restore::restore_split,
-    split::{GroupSplitter, Split, SplitShape},
-};
+pub use split::{GroupSplitter, MoreBuckets, SplitShape};
 
 #[cfg(test)]
 mod tests;

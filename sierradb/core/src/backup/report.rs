@@ -16,9 +16,6 @@ pub struct Progress {
     pub bytes: u64,
 }
 
-/// Receives the progress of a copy.
-pub type OnProgress<'a> = &'a mut (dyn FnMut(Progress) + Send);
-
 /// A progress update or a warning from a backup, a backup check or a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -105,14 +102,6 @@ impl fmt::Display for Corruption {
         match self.offset {
             0 => write!(f, "{}: {}", self.path.display(), self.cause),
             offset => write!(f, "{} at offset {offset}: {}", self.path.display(), self.cause),
-        }
-    }
-}
-
-pub(super) fn forward_progress(on_progress: OnProgress<'_>) -> impl FnMut(Report) + Send {
-    move |report| {
-        if let Report::Copying(progress) = report {
-            on_progress(progress);
         }
     }
 }

@@ -19,7 +19,7 @@ use super::origin::{LogPlace, Moment};
 use super::point::{RestorePoint, find_point};
 use super::report::{OnReport, Progress, Report};
 use super::salvage;
-use super::split::{Split, SplitWriter};
+use super::split::{MoreBuckets, Split, SplitWriter};
 use super::staging::{self, StagingDir};
 use super::target::TargetDisk;
 use super::trims::TrimReplay;
@@ -40,8 +40,7 @@ use crate::segment::frame::{self, Frame};
 use crate::store::database::Database;
 
 /// Options that select the snapshot to restore and how corruption is handled.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreOptions {
     /// Take the newest snapshot that is not after this time, in ms since 1970; `None` takes the newest of all.
     pub until_ms: Option<u64>,
@@ -50,6 +49,10 @@ pub struct RestoreOptions {
     pub accept_holes: bool,
     /// Restore this moment instead of a snapshot. It excludes both other options.
     pub at: Option<RestorePoint>,
+    /// Divide the logs among more buckets.
+    pub more_buckets: Option<MoreBuckets>,
+    /// Makes the files that keep a restored server as closed as the original.
+    pub access_files: Option<AccessFiles>,
 }
 
 /// The result of a restore.
@@ -151,27 +154,11 @@ impl Restored {
 ///
 /// # Errors
 /// Fails with a [`BackupError`]. The restore can then be retried, and a partial restore never opens as a database.
-pub async fn restore_from(
-    io: &Io,
-    from: Location<'_>,
-    dir: &Path,
-    options: RestoreOptions,
-    on_report: OnReport<'_>,
-) -> Result<Restored, BackupError> {
-    restore_split(io, from, dir, options, None, |_| Vec::new(), on_report).await
-}
-
-/// Implements [`restore_from`]. Only the server can pass a `split`, which changes the bucket count, and `access_files`.
-///
-/// # Errors
-/// As [`restore_from`].
-pub fn restore_split<'a>(
+pub fn restore_from<'a>(
     io: &'a Io,
     from: Location<'a>,
     dir: &'a Path,
     options: RestoreOptions,
-    split: Option<Split<'a>>,
-    access_files: AccessFiles,
     on_report: OnReport<'a>,
 ) -> Fut<'a, Result<Restored, BackupError>> {
     // The future is boxed, so that other crates do not compile it again.
@@ -191,7 +178,8 @@ pub fn restore_split<'a>(
         let moment = mirror.catalog.snapshots().rfind(is_early_enough);
         let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
         let mut sizes = moment.sizes();
-        let split = split.filter(|it| it.bucket_count != sizes.bucket_count);
+        let split = options.more_buckets.filter(|it| it.bucket_count != sizes.bucket_count);
+        let split = split.map(|it| Split { bucket_count: it.bucket_count, groups: (it.groups)() });
         if let Some(split) = &split {
             split.check(&moment, options)?;
             sizes.bucket_count = split.bucket_count;
@@ -208,7 +196,11 @@ pub fn restore_split<'a>(
             if let Some(objects) = mirror.objects.as_ref().filter(|_| reads_twice) {
                 objects.open_spool(dir).await;
             }
-            let mut selection = Selection { moment, trims: None, access_files };
+            let mut selection = Selection {
+                moment,
+                trims: None,
+                access_files: options.access_files.unwrap_or(|_| Vec::new()),
+            };
             let (mut may_miss_events, mut last_event) = (false, None);
             if let Some(point) = options.at {
                 let found = find_point(&mirror, &selection.moment, point, on_report).await;
@@ -244,7 +236,7 @@ async fn build_database(
     target: &Path,
     sizes: &DatabaseOptions,
     options: RestoreOptions,
-    mut split: Option<Split<'_>>,
+    mut split: Option<Split>,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let mut manifest = Manifest::create(io, sizes);

@@ -47,7 +47,6 @@ pub struct BackedUp {
 
 /// The settings of a backup run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BackupOptions {
     /// The rate limit for copying.
     pub pace: Pace,

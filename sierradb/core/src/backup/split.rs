@@ -33,17 +33,17 @@ const REMEDY: &str =
     "restore without --buckets, and use dump and import to change the bucket count";
 
 /// Asks a restore for more buckets than the backup has.
-pub struct Split<'a> {
+#[derive(Debug, Clone, Copy)]
+pub struct MoreBuckets {
     /// The new number of buckets: a multiple of the old one that divides the partition count.
     pub bucket_count: u16,
-    /// Divides the saved progress of consumer groups.
-    pub groups: &'a mut dyn GroupSplitter,
+    /// Creates what divides the saved progress of consumer groups.
+    pub groups: fn() -> Box<dyn GroupSplitter>,
 }
 
-impl std::fmt::Debug for Split<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Split").field("bucket_count", &self.bucket_count).finish_non_exhaustive()
-    }
+pub(super) struct Split {
+    pub(super) bucket_count: u16,
+    pub(super) groups: Box<dyn GroupSplitter>,
 }
 
 /// Divides the notes of the stream `progress`, whose payloads this crate does not understand.
@@ -69,7 +69,7 @@ pub struct SplitShape {
     pub max_transaction_bytes: u64,
 }
 
-impl Split<'_> {
+impl Split {
     /// Fails unless `moment` can be restored with this bucket count and these options.
     pub(super) fn check(
         &self,
@@ -105,10 +105,10 @@ impl Split<'_> {
     }
 }
 
-pub(super) struct SplitWriter<'a, 'b> {
+pub(super) struct SplitWriter<'a> {
     io: &'a Io,
     moment: &'a Moment,
-    split: &'a mut Split<'b>,
+    split: &'a mut Split,
     source: &'a LogFiles<'a>,
     old_count: u16,
     /// The new buckets in the order of their ids. The first one has the id of the old bucket.
@@ -119,13 +119,13 @@ pub(super) struct SplitWriter<'a, 'b> {
     time_ns: u64,
 }
 
-impl<'a, 'b> SplitWriter<'a, 'b> {
+impl<'a> SplitWriter<'a> {
     /// Creates the new buckets for `source` in the data directory `dir`.
     pub(super) async fn open(
         source: &'a LogFiles<'a>,
         dir: &Path,
         moment: &'a Moment,
-        split: &'a mut Split<'b>,
+        split: &'a mut Split,
         removed: Option<&'a RemovalState>,
         compresses: bool,
     ) -> Result<Self, BackupError> {

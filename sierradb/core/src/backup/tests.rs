@@ -49,7 +49,21 @@ async fn append(database: &Database, numbers: std::ops::Range<u64>) {
 }
 
 async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, BackupError> {
-    back_up(io, &mut database.clone(), Path::new(dir), Pace::default(), &mut |_| {}).await
+    back_up_to(
+        io,
+        &mut database.clone(),
+        Location::Directory(Path::new(dir)),
+        BackupOptions::default(),
+        &mut |_| {},
+    )
+    .await
+}
+
+/// Returns the snapshots of the backup, which must have no corruption.
+async fn intact_snapshots(io: &Io) -> Vec<Moment> {
+    let found = inspect(io, Location::Directory(Path::new("/mirror")), &mut |_| {}).await.unwrap();
+    assert_eq!(found.corrupt, []);
+    found.good
 }
 
 async fn back_up_with_reports(
@@ -61,12 +75,25 @@ async fn back_up_with_reports(
     }
     let (mut origin, mut reports) = (database.clone(), Vec::new());
     let on_report = &mut |it| reports.push(it);
-    let run = back_up_with(io, &mut origin, Path::new("/mirror"), Pace::default(), on_report);
+    let run = back_up_to(
+        io,
+        &mut origin,
+        Location::Directory(Path::new("/mirror")),
+        BackupOptions::default(),
+        on_report,
+    );
     (sendable(run).await, reports)
 }
 
 async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, BackupError> {
-    restore(io, Path::new("/mirror"), Path::new(dir), until_ms, &mut |_| {}).await?;
+    restore_from(
+        io,
+        Location::Directory(Path::new("/mirror")),
+        Path::new(dir),
+        RestoreOptions { until_ms, ..RestoreOptions::default() },
+        &mut |_| {},
+    )
+    .await?;
     let database = Database::open_with(io.clone(), Path::new(dir), options()).await?;
     let count = database.count_events(0)?;
     database.close().await;
@@ -90,7 +117,7 @@ async fn backed_up_database(host: &SimHost) -> (Io, Database, [Moment; 2]) {
 fn every_snapshot_of_a_backup_can_be_restored() {
     run(1, |host| async move {
         let (io, database, moments) = backed_up_database(&host).await;
-        assert_eq!(check(&io, Path::new("/mirror"), &mut |_| {}).await.unwrap(), moments);
+        assert_eq!(intact_snapshots(&io).await, moments);
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         assert_eq!(restored(&io, "/old", Some(moments[1].time_ms - 1)).await.unwrap(), 8);
         let fork = Fork { parent: database.identity(), next_sequences: vec![8, 0] };
@@ -146,8 +173,9 @@ fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
     run(3, |host| async move {
         let (io, _database, [first, _]) = backed_up_database(&host).await;
         host.flip_bit(SEGMENT, 40_000, 1);
-        let checked = check(&io, Path::new("/mirror"), &mut |_| {}).await;
-        assert!(matches!(checked, Err(BackupError::Damaged { .. })), "{checked:?}");
+        let found =
+            inspect(&io, Location::Directory(Path::new("/mirror")), &mut |_| {}).await.unwrap();
+        assert_eq!(found.corrupt.len(), 1, "{found:?}");
         assert!(matches!(restored(&io, "/new", None).await, Err(BackupError::Damaged { .. })));
         let opened = Database::open_with(io.clone(), Path::new("/new"), options()).await;
         assert!(matches!(opened, Err(OpenError::Restoring { .. })), "{opened:?}");
@@ -210,7 +238,9 @@ fn without_directory_sync_backups_work_but_databases_refuse_to_open() {
 
         let (from, dir, mut last) = (Path::new("/mirror"), Path::new("/new"), None);
         let on_report = &mut |it| last = Some(it);
-        restore_with(&io, from, dir, RestoreOptions::default(), on_report).await.unwrap();
+        restore_from(&io, Location::Directory(from), dir, RestoreOptions::default(), on_report)
+            .await
+            .unwrap();
         assert_eq!(last, Some(Report::DirectoriesNotSynced));
         let refused = Database::open_with(io.clone(), dir, options()).await.unwrap_err();
         assert!(refused.to_string().contains("cannot sync directories"), "{refused}");

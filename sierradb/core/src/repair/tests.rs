@@ -217,8 +217,15 @@ fn repair_truncated_segment(has_checkpoint: bool) {
         let again = find_hole_loss(&io, dir, 0).await;
         assert!(matches!(again, Err(RepairError::LogSound { .. })), "{again:?}");
         let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
-        let (mirror, pace) = (Path::new("/mirror"), crate::backup::Pace::default());
-        let copied = crate::backup::back_up(&io, &mut db.clone(), mirror, pace, &mut |_| {}).await;
+        let mirror = crate::backup::Location::Directory(Path::new("/mirror"));
+        let copied = crate::backup::back_up_to(
+            &io,
+            &mut db.clone(),
+            mirror,
+            Default::default(),
+            &mut |_| {},
+        )
+        .await;
         assert_eq!(copied.unwrap().added.events, 22);
         assert_eq!((loss.segment, loss.offset), (1, 4096));
     });

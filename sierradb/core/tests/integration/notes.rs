@@ -5,7 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::backup::{Pace, back_up, restore};
+use sierradb::backup::{
+    BackupOptions, Location, Origin, Pace, RestoreOptions, back_up_to, inspect, restore_from,
+};
 use sierradb::note::{self, NoteStream};
 use sierradb::repair::{find_manifest, rebuild_manifest};
 use sierradb::{
@@ -120,7 +122,14 @@ fn backup_and_restore_preserve_internal_log_records_and_required_features() {
         let db = open(&io, DIR).await.unwrap();
         let take_snapshot = async || {
             io.sleep(Duration::from_secs(1)).await;
-            let run = back_up(&io, &mut db.clone(), mirror, Pace::default(), &mut |_| {}).await;
+            let run = back_up_to(
+                &io,
+                &mut db.clone(),
+                Location::Directory(mirror),
+                BackupOptions::default(),
+                &mut |_| {},
+            )
+            .await;
             let catalog = text_of(&host, "/mirror/backup");
             (run.unwrap().moment, catalog.lines().next().unwrap().to_owned())
         };
@@ -135,11 +144,27 @@ fn backup_and_restore_preserve_internal_log_records_and_required_features() {
 
         for (dir, until_ms, events) in [("/last", None, 10), ("/noted", Some(with_note.time_ms), 8)]
         {
-            restore(&io, mirror, Path::new(dir), until_ms, &mut |_| {}).await.unwrap();
+            restore_from(
+                &io,
+                Location::Directory(mirror),
+                Path::new(dir),
+                RestoreOptions { until_ms, ..RestoreOptions::default() },
+                &mut |_| {},
+            )
+            .await
+            .unwrap();
             assert!(requires_order(&host, &format!("{dir}/manifest")));
             assert_hidden(&open(&io, dir).await.unwrap(), &note, events).await;
         }
-        restore(&io, mirror, Path::new("/early"), Some(before.time_ms), &mut |_| {}).await.unwrap();
+        restore_from(
+            &io,
+            Location::Directory(mirror),
+            Path::new("/early"),
+            RestoreOptions { until_ms: Some(before.time_ms), ..RestoreOptions::default() },
+            &mut |_| {},
+        )
+        .await
+        .unwrap();
         assert_eq!(open(&io, "/early").await.unwrap().features().to_string(), "");
     });
 }

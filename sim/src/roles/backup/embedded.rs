@@ -5,7 +5,10 @@
 //! corrupt in both.
 
 use sierradb::Database;
-use sierradb::backup::{BackupError, Pace, back_up, check, restore};
+use sierradb::backup::{
+    BackupError, BackupOptions, Location, Origin, Pace, RestoreOptions, back_up_to, inspect,
+    restore_from,
+};
 use sierradb_io::{Io, Prng};
 
 use super::machine;
@@ -44,7 +47,14 @@ impl Operator<'_> {
         let failed =
             |error: &dyn std::error::Error| Violation::new("backup", "embedded", error.to_string());
         let repairs = machine::with_io(self.env, async |io: &Io| {
-            let restored = restore(io, &mirror.dir, &data.dir, None, &mut |_| {}).await;
+            let restored = restore_from(
+                io,
+                Location::Directory(&mirror.dir),
+                &data.dir,
+                RestoreOptions::default(),
+                &mut |_| {},
+            )
+            .await;
             restored.map_err(|it| failed(&it))?;
             // Give the restored directory the original database's id, so that it acts as a file copy of the original.
             let mut manifest = data.file("manifest").and_then(|it| decode(&it)).unwrap_or_default();
@@ -60,20 +70,26 @@ impl Operator<'_> {
             let mut database = opened.map_err(|it| failed(&it))?;
             mirror.host.flip_bit(mirror.segment_path(file), ours, 7);
             data.host.flip_bit(data.segment_path(file), theirs, 7);
-            let repaired =
-                back_up(io, &mut database, &mirror.dir, Pace::default(), &mut |_| {}).await;
-            let checked = check(io, &mirror.dir, &mut |_| {}).await;
-            Ok::<_, Violation>((repaired, checked.map(drop)))
+            let repaired = back_up_to(
+                io,
+                &mut database,
+                Location::Directory(&mirror.dir),
+                BackupOptions::default(),
+                &mut |_| {},
+            )
+            .await;
+            let checked = inspect(io, Location::Directory(&mirror.dir), &mut |_| {}).await;
+            Ok::<_, Violation>((repaired, checked.map(|it| it.corrupt.is_empty())))
         });
         let (results, now) = (repairs.await?, self.inspect_backup(&mirror));
         let is_right = match &results {
-            (Ok(done), Ok(())) => {
+            (Ok(done), Ok(true)) => {
                 ours != theirs
                     && now.intact_catalog().is_some()
                     && done.added.events == 0
                     && catalog.snapshots.last().is_some_and(|it| it.events == done.moment.events)
             }
-            (Err(BackupError::Damaged { .. }), Err(BackupError::Damaged { .. })) => {
+            (Err(BackupError::Damaged { .. }), Ok(false)) => {
                 let path = mirror.segment_path(file);
                 let has = |extension| mirror.has_file(path.with_extension(extension));
                 ours == theirs && now.all_corrupt.len() == 1 && has("corrupt") && !has("tmp")

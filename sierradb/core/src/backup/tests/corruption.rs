@@ -30,7 +30,7 @@ fn segments(host: &SimHost) -> Vec<Option<Vec<u8>>> {
 }
 
 async fn inspected(io: &Io) -> Inspection {
-    inspect(io, Path::new("/mirror"), &mut |_| {}).await.unwrap()
+    inspect(io, Location::Directory(Path::new("/mirror")), &mut |_| {}).await.unwrap()
 }
 
 fn repaired(reports: &[Report]) -> Vec<PathBuf> {
@@ -151,7 +151,8 @@ async fn restored_with_holes(io: &Io, moment: &Moment) -> Result<(Vec<u64>, u64)
     let refused = restored(io, "/new", Some(moment.time_ms)).await;
     assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
     let how = RestoreOptions { until_ms: Some(moment.time_ms), accept_holes: true, at: None };
-    let done = restore_with(io, Path::new("/mirror"), dir, how, &mut |_| {}).await?;
+    let done =
+        restore_from(io, Location::Directory(Path::new("/mirror")), dir, how, &mut |_| {}).await?;
     let report = verify(io, dir, VerifyOptions::default(), &mut |_| {}).await.unwrap();
     assert_eq!(report.soundness, Soundness::Sound, "{:?}", report.findings);
 

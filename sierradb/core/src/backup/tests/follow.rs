@@ -10,7 +10,8 @@ const MIRROR: &str = "/mirror";
 
 async fn restored_at(io: &Io, dir: &str, at: RestorePoint) -> Result<Restored, BackupError> {
     let options = RestoreOptions { at: Some(at), ..RestoreOptions::default() };
-    restore_with(io, Path::new(MIRROR), Path::new(dir), options, &mut |_| {}).await
+    restore_from(io, Location::Directory(Path::new(MIRROR)), Path::new(dir), options, &mut |_| {})
+        .await
 }
 
 async fn positions(database: &Database) -> Vec<Position> {
@@ -70,7 +71,7 @@ fn no_database_opens_in_the_target_of_a_restore_that_was_interrupted_in_its_sear
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            _ = restore_with(&io, Path::new(MIRROR), target, options, on_report) => panic!(),
+            _ = restore_from(&io, Location::Directory(Path::new(MIRROR)), target, options, on_report) => panic!(),
         }
         let opened = Database::open_with(io.clone(), target, super::options()).await;
         assert!(matches!(opened, Err(OpenError::Restoring { .. })));
@@ -87,7 +88,8 @@ fn a_moment_that_the_backup_lacks_is_refused_with_the_range_and_creates_nothing(
         let all = positions(&database).await;
         let expected =
             RestoreRange { first_ms: all[0].time_ns / 1_000_000, last_ms: newest.time_ms };
-        let inspection = inspect(&io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        let inspection =
+            inspect(&io, Location::Directory(Path::new(MIRROR)), &mut |_| {}).await.unwrap();
         assert_eq!(inspection.range, Some(expected));
         for (at, why) in [
             (RestorePoint::TimeMs(expected.first_ms - 1), PointError::BeforeFirstEvent),
@@ -148,7 +150,7 @@ fn pruning_keeps_the_newest_snapshot_before_the_kept_time() {
         let options = BackupOptions { keep: Some(Duration::from_secs(60)), ..Default::default() };
         let location = Location::Directory(Path::new(MIRROR));
         let third = back_up_to(&io, &mut database, location, options, &mut |_| {}).await.unwrap();
-        let kept = check(&io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        let kept = intact_snapshots(&io).await;
         assert_eq!(kept, [second, third.moment]);
     });
 }

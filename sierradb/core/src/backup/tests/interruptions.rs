@@ -16,7 +16,13 @@ async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
 /// Backs up into `/mirror` with a timeout of 2 s. Returns whether the backup finished.
 async fn run_briefly(io: &Io, database: &Database) -> bool {
     let (mut origin, on_progress) = (database.clone(), &mut |_| {});
-    let run = back_up(io, &mut origin, Path::new("/mirror"), SLOW, on_progress);
+    let run = back_up_to(
+        io,
+        &mut origin,
+        Location::Directory(Path::new("/mirror")),
+        BackupOptions { pace: SLOW, keep: None },
+        on_progress,
+    );
     io.timeout(Duration::from_secs(2), run).await.map(Result::unwrap).is_some()
 }
 
@@ -51,7 +57,7 @@ fn an_interrupted_backups_progress_is_discarded_if_the_source_has_diverged() {
         host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
         append(&database, 20..50).await;
         assert!(!run_briefly(&io, &database).await);
-        assert_eq!(check(&io, Path::new("/mirror"), &mut |_| {}).await.unwrap().len(), 2);
+        assert_eq!(intact_snapshots(&io).await.len(), 2);
 
         let copy = open(&io, "/copy").await.unwrap();
         append(&copy, 100..140).await;
@@ -72,7 +78,14 @@ async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u6
     let (from, dir, on_progress) = (Path::new("/mirror"), Path::new("/new"), &mut |_| {});
     let (io, before) = (host.boot(), host.disk_op_count());
     host.crash_at(CrashPoint::Completion(operation), kind);
-    host.until_crash(restore(&io, from, dir, None, on_progress)).await;
+    host.until_crash(restore_from(
+        &io,
+        Location::Directory(from),
+        dir,
+        RestoreOptions::default(),
+        on_progress,
+    ))
+    .await;
     let completed = host.disk_op_count() - before;
     if host.is_up() {
         return completed;
@@ -119,7 +132,9 @@ fn a_restore_is_durable_even_if_its_parent_directory_was_created_but_never_synce
         run_into(&io, &database, "/mirror").await.unwrap();
         io.disk().create_dir(Path::new("/parent")).await.unwrap(); // and never synced
         let (from, dir) = (Path::new("/mirror"), Path::new("/parent/new"));
-        restore(&io, from, dir, None, &mut |_| {}).await.unwrap();
+        restore_from(&io, Location::Directory(from), dir, RestoreOptions::default(), &mut |_| {})
+            .await
+            .unwrap();
         assert!(host.durable_image("/parent/new/manifest").is_some());
     });
 }

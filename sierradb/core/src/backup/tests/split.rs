@@ -72,10 +72,17 @@ async fn split(
     bucket_count: u16,
     options: RestoreOptions,
 ) -> Result<Restored, BackupError> {
-    let split = Split { bucket_count, groups: &mut NoGroups };
+    let more_buckets =
+        Some(crate::backup::MoreBuckets { bucket_count, groups: || Box::new(NoGroups) });
     let mirror = crate::backup::Location::Directory(Path::new("/mirror"));
-    restore_split(io, mirror, Path::new(dir), options, Some(split), |_| Vec::new(), &mut |_| {})
-        .await
+    restore_from(
+        io,
+        mirror,
+        Path::new(dir),
+        RestoreOptions { more_buckets, ..options },
+        &mut |_| {},
+    )
+    .await
 }
 
 async fn refusal(io: &Io, bucket_count: u16, options: RestoreOptions) -> String {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb::backup::{
-    Pace, Report, RestoreOptions, Restored, back_up_with, inspect, restore_with,
+    BackupOptions, Location, Origin, Pace, Report, RestoreOptions, Restored, back_up_to, inspect,
+    restore_from,
 };
 use sierradb::removal::Removal;
 use sierradb::repair::{
@@ -51,7 +52,13 @@ pub(super) fn size_of(world: &World, dir: &str) -> u64 {
 async fn back_up(world: &World) -> (u64, Vec<Report>) {
     let (mut origin, mut reports) = (world.db.clone(), Vec::new());
     let on_report = &mut |it| reports.push(it);
-    let done = back_up_with(&world.io, &mut origin, Path::new(MIRROR), Pace::default(), on_report);
+    let done = back_up_to(
+        &world.io,
+        &mut origin,
+        Location::Directory(Path::new(MIRROR)),
+        BackupOptions::default(),
+        on_report,
+    );
     let time_ms = done.await.unwrap().moment.time_ms;
     world.io.sleep(Duration::from_millis(2)).await;
     (time_ms, reports)
@@ -65,8 +72,14 @@ async fn lose_database(world: &World) {
 async fn restore(world: &mut World, until_ms: Option<u64>, accept_holes: bool) -> Restored {
     let mut options = RestoreOptions::default();
     (options.until_ms, options.accept_holes) = (until_ms, accept_holes);
-    let restored =
-        restore_with(&world.io, Path::new(MIRROR), Path::new(DIR), options, &mut |_| {}).await;
+    let restored = restore_from(
+        &world.io,
+        Location::Directory(Path::new(MIRROR)),
+        Path::new(DIR),
+        options,
+        &mut |_| {},
+    )
+    .await;
     reopen(world).await;
     restored.unwrap()
 }
@@ -202,7 +215,8 @@ fn backup_repair_from_a_compacted_source_loses_only_the_corrupt_frames_content()
         let (_, reports) = back_up(&world).await;
         let loss = Report::FetchedWithoutContent { path: FIRST.into(), events: 1 };
         assert!(reports.contains(&loss), "{reports:?}");
-        let found = inspect(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        let found =
+            inspect(&world.io, Location::Directory(Path::new(MIRROR)), &mut |_| {}).await.unwrap();
         assert_eq!((found.corrupt.len(), found.trimmed_later), (0, vec![1, 0, 0]));
         lose_database(&world).await;
         assert_eq!(restore(&mut world, Some(old), false).await.trimmed_later, 1);

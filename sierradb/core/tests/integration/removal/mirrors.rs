@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sierradb::backup::{
     BackupError, BackupOptions, Cut, Frames, Location, LogPlace, Moment, Origin, Pace, Report,
-    RestoreOptions, Restored, back_up_to, back_up_with, check, inspect, restore_with,
+    RestoreOptions, Restored, back_up_to, inspect, restore_from,
 };
 use sierradb::removal::Removal;
 use sierradb::{Database, Feature};
@@ -43,18 +43,39 @@ impl Origin for ChangedOrigin {
     }
 }
 
+/// Returns the snapshots of the backup, which must have no corruption.
+pub(super) async fn intact_snapshots(io: &sierradb_io::Io) -> Vec<Moment> {
+    let found = inspect(io, Location::Directory(Path::new(MIRROR)), &mut |_| {}).await.unwrap();
+    assert_eq!(found.corrupt, []);
+    found.good
+}
+
 async fn run_backup(world: &World, mut origin: impl Origin, pace: Pace) -> Vec<Report> {
     let mut reports = Vec::new();
     let on_report = &mut |it| reports.push(it);
-    back_up_with(&world.io, &mut origin, Path::new(MIRROR), pace, on_report).await.unwrap();
+    back_up_to(
+        &world.io,
+        &mut origin,
+        Location::Directory(Path::new(MIRROR)),
+        BackupOptions { pace, keep: None },
+        on_report,
+    )
+    .await
+    .unwrap();
     reports
 }
 
 async fn back_up(world: &World) -> Snapshot {
     let (mut origin, mut searched) = (world.db.clone(), 0);
     let on_report = &mut |it| searched += usize::from(matches!(it, Report::Erasing { .. }));
-    let done =
-        back_up_with(&world.io, &mut origin, Path::new(MIRROR), Pace::default(), on_report).await;
+    let done = back_up_to(
+        &world.io,
+        &mut origin,
+        Location::Directory(Path::new(MIRROR)),
+        BackupOptions::default(),
+        on_report,
+    )
+    .await;
     world.io.sleep(Duration::from_millis(2)).await;
     Snapshot { time_ms: done.unwrap().moment.time_ms, events: world.events.len(), searched }
 }
@@ -75,7 +96,7 @@ async fn interrupt_backup(world: &mut World, point: CrashPoint, kind: CrashKind)
 }
 
 async fn check_mirror(world: &World) {
-    check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+    intact_snapshots(&world.io).await;
 }
 
 /// Replaces the database with the restored `snapshot`, deletes all other files, and compares the restored database with
@@ -85,9 +106,15 @@ async fn restore(world: &mut World, snapshot: Snapshot, accept_holes: bool) -> R
     world.io.disk().rename(Path::new(DIR), Path::new("/old")).await.unwrap();
     let mut options = RestoreOptions::default();
     (options.until_ms, options.accept_holes) = (Some(snapshot.time_ms), accept_holes);
-    let restored = restore_with(&world.io, Path::new(MIRROR), Path::new(DIR), options, &mut |_| {})
-        .await
-        .unwrap();
+    let restored = restore_from(
+        &world.io,
+        Location::Directory(Path::new(MIRROR)),
+        Path::new(DIR),
+        options,
+        &mut |_| {},
+    )
+    .await
+    .unwrap();
     world.host.power_loss();
     for (path, _) in world.host.files().into_iter().filter(|(path, _)| !path.starts_with(DIR)) {
         world.host.remove_file(path);
@@ -307,9 +334,14 @@ fn restore_warns_of_missed_erasures_if_an_unapplied_erase_record_is_corrupt() {
         world.host.overwrite(last, tombstone as u64, b"corrupt");
         let mut options = RestoreOptions::default();
         options.until_ms = Some(before.time_ms);
-        let restored =
-            restore_with(&world.io, Path::new(MIRROR), Path::new("/new"), options, &mut |_| {})
-                .await;
+        let restored = restore_from(
+            &world.io,
+            Location::Directory(Path::new(MIRROR)),
+            Path::new("/new"),
+            options,
+            &mut |_| {},
+        )
+        .await;
         assert!(restored.unwrap().may_miss_erasures);
     });
 }
@@ -382,7 +414,8 @@ fn backup_repairs_a_corrupt_compacted_block_without_restoring_erased_content() {
         let redacted = world.host.durable_image(FIRST).unwrap();
 
         assert!(world.host.flip_bit(FIRST, 5000, 0));
-        let found = inspect(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap();
+        let found =
+            inspect(&world.io, Location::Directory(Path::new(MIRROR)), &mut |_| {}).await.unwrap();
         assert_eq!((found.good.len(), found.bad.len(), found.corrupt.len()), (0, 2, 1));
         assert_eq!(found.corrupt[0].path, Path::new(FIRST));
 

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
-use sierradb::backup::{BackupError, Location, Report, inspect_at};
+use sierradb::backup::{
+    BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, inspect,
+    restore_from,
+};
 use sierradb::removal::Removal;
 use sierradb_io::sim::{Knobs, SimConfig};
 use sierradb_io::{Object, ObjectFut, Objects, Precondition, Revision};
@@ -104,7 +107,7 @@ impl MemoryStore {
 
     async fn check(&self, world: &World) {
         assert_eq!(
-            self.at(async |it| inspect_at(&world.io, it, &mut |_| {}).await.unwrap().corrupt).await,
+            self.at(async |it| inspect(&world.io, it, &mut |_| {}).await.unwrap().corrupt).await,
             []
         );
     }
@@ -176,7 +179,7 @@ fn a_check_continues_with_the_pieces_that_a_run_has_replaced_meanwhile() {
         world.fill(90).await;
         store.back_up(&world, None).await;
         let check =
-            pin!(store.at(async |it| inspect_at(&io, it, &mut |_| started.notify_one()).await));
+            pin!(store.at(async |it| inspect(&io, it, &mut |_| started.notify_one()).await));
         let Either::Right((_, check)) = select(check, Box::pin(started.notified())).await else {
             panic!("no progress")
         };

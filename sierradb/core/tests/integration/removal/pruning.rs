@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use sierradb::Feature;
 use sierradb::backup::{
-    BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, check,
-    restore_with,
+    BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, inspect,
+    restore_from,
 };
 use sierradb::removal::Removal;
 use sierradb_io::DiskOp;
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::compression::{append_text, compacted, enable_compression};
 use super::losses::{leave_free, on_small_disk, size_of};
-use super::mirrors::ChangedOrigin;
+use super::mirrors::{ChangedOrigin, intact_snapshots};
 use super::simulated;
 use super::world::World;
 
@@ -53,7 +53,7 @@ async fn interrupt(world: &mut World, after_ms: u64) {
 }
 
 async fn snapshots(world: &World) -> usize {
-    check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap().len()
+    intact_snapshots(&world.io).await.len()
 }
 
 pub(super) async fn trim_all(world: &mut World) {
@@ -144,8 +144,13 @@ fn a_restore_fails_if_its_snapshot_is_pruned_meanwhile() {
         let started = Notify::new();
         let on_report = &mut |_| started.notify_one();
         let options = RestoreOptions::default();
-        let restore =
-            pin!(restore_with(&world.io, Path::new(MIRROR), Path::new("/new"), options, on_report));
+        let restore = pin!(restore_from(
+            &world.io,
+            Location::Directory(Path::new(MIRROR)),
+            Path::new("/new"),
+            options,
+            on_report
+        ));
         let Either::Right((_, restore)) = select(restore, Box::pin(started.notified())).await
         else {
             panic!("no progress")
@@ -171,7 +176,15 @@ fn a_discarded_resume_point_leaves_no_flag_for_compression() {
         append_text(&mut world, 2).await;
         back_up(&world, None).await;
         let (from, to) = (Path::new(MIRROR), Path::new("/new"));
-        restore_with(&world.io, from, to, RestoreOptions::default(), &mut |_| {}).await.unwrap();
+        restore_from(
+            &world.io,
+            Location::Directory(from),
+            to,
+            RestoreOptions::default(),
+            &mut |_| {},
+        )
+        .await
+        .unwrap();
         let manifest =
             String::from_utf8(world.host.current_image("/new/manifest").unwrap()).unwrap();
         assert!(!manifest.contains(Feature::Compression.name()), "{manifest}");
@@ -214,7 +227,7 @@ fn a_snapshot_stays_until_it_is_older_than_the_limit() {
         append_text(&mut world, 1).await;
         back_up(&world, None).await;
         append_text(&mut world, 1).await;
-        let taken_ms = check(&world.io, Path::new(MIRROR), &mut |_| {}).await.unwrap()[0].time_ms;
+        let taken_ms = intact_snapshots(&world.io).await[0].time_ms;
         let mut snapshot = world.db.clone().cut().await.unwrap().moment;
         snapshot.time_ms = taken_ms + 1_000;
         world.idle().await;
@@ -235,7 +248,9 @@ fn a_restore_reports_the_bytes_that_it_has_searched_for_trims() {
         back_up(&world, None).await;
         let (mut reports, options) = (Vec::new(), RestoreOptions::default());
         let (from, to) = (Path::new(MIRROR), Path::new("/new"));
-        restore_with(&world.io, from, to, options, &mut |it| reports.push(it)).await.unwrap();
+        restore_from(&world.io, Location::Directory(from), to, options, &mut |it| reports.push(it))
+            .await
+            .unwrap();
         let len = size_of(&world, "/mirror/buckets/00000/0000000001.seg");
         let last = reports.iter().rfind(|it| matches!(it, Report::Verifying { .. }));
         assert_eq!(last, Some(&Report::Verifying { bytes: len, total_bytes: len }));

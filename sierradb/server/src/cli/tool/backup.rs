@@ -16,8 +16,8 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
 use sierradb::backup::{
-    self, AccessNotes, BackupError, BackupOptions, Inspection, Moment, Pace, PointError, Report,
-    RestoreOptions, RestorePoint, RestoreRange, Restored, Split,
+    self, AccessNotes, BackupError, BackupOptions, Inspection, Moment, MoreBuckets, Pace,
+    PointError, Report, RestoreOptions, RestorePoint, RestoreRange, Restored,
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::{Io, Shutdown};
@@ -158,7 +158,7 @@ async fn run_backup_until(
     }
     let mut meter = ProgressDisplay::new(io, console);
     if args.check {
-        let inspected = backup::inspect_at(io, target.location(), &mut |it| meter.show(it)).await;
+        let inspected = backup::inspect(io, target.location(), &mut |it| meter.show(it)).await;
         drop(meter);
         return inspected.map_or_else(
             |error| report_error(console, &error, ""),
@@ -230,8 +230,16 @@ pub async fn run_restore_on(
         Ok(target) => target,
         Err(error) => return report_error(console, &error, ""),
     };
-    let mut options = RestoreOptions::default();
-    (options.until_ms, options.at, options.accept_holes) = (args.until, args.at, args.accept_hole);
+    let options = RestoreOptions {
+        until_ms: args.until,
+        accept_holes: args.accept_hole,
+        at: args.at,
+        more_buckets: args.buckets.map(|bucket_count| MoreBuckets {
+            bucket_count,
+            groups: || Box::new(ProgressSplitter::default()),
+        }),
+        access_files: Some(restored_files),
+    };
     if let Some(RestorePoint::TimeMs(time_ms)) = args.at {
         writeln!(console.stderr(), "restoring the events up to {} (UTC)", format_time(time_ms))?;
     }
@@ -247,18 +255,7 @@ pub async fn run_restore_on(
         has_begun |= matches!(report, Report::Copying(_));
         meter.show(report);
     };
-    let mut groups = ProgressSplitter::default();
-    let split = args.buckets.map(|bucket_count| Split { bucket_count, groups: &mut groups });
-    let restored = backup::restore_split(
-        io,
-        target.location(),
-        &args.dir,
-        options,
-        split,
-        restored_files,
-        on_report,
-    )
-    .await;
+    let restored = backup::restore_from(io, target.location(), &args.dir, options, on_report).await;
     drop(meter);
     match restored {
         Ok(restored) => print_restore_summary(console, args, &restored).map(|()| 0),
