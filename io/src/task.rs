@@ -61,23 +61,13 @@ pub trait Spawner: Send + Sync {
     /// Offloads the CPU-heavy `body` to a compute thread, if the runtime is single-threaded and the compute thread has
     /// spare capacity. Otherwise `body` runs on the polling thread. Dropping the returned future cancels `body`.
     fn offload(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        self.beside(body)
+        body
     }
 
     /// Like `offload`, but for work that never yields. If the compute thread is busy, `body` waits for it instead of
     /// blocking the runtime's thread.
     fn offload_blocking(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        self.apart(body)
-    }
-
-    /// The released name of [`Spawner::offload`]. Override this method, so that both names have the same effect.
-    fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         body
-    }
-
-    /// The released name of [`Spawner::offload_blocking`], and likewise the method to override.
-    fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
-        self.beside(body)
     }
 
     /// Returns a variant of `io` whose tasks, sockets and timers keep running while a `syncing` task blocks its thread.

@@ -215,13 +215,13 @@ impl Spawner for OsSpawner {
         }
     }
 
-    fn beside(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
+    fn offload(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         // Offload CPU-bound work only from a single-threaded runtime. A multi-threaded runtime balances the load
         // itself.
         if self.slow_disk.is_some() { self.compute.offload_or_run(body) } else { body }
     }
 
-    fn apart(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
+    fn offload_blocking(&self, body: Fut<'static, ()>) -> Fut<'static, ()> {
         if self.slow_disk.is_some() { self.compute.offload(body) } else { body }
     }
 

@@ -5,6 +5,8 @@
 
 mod event;
 
+use core::fmt::NumBuffer;
+
 use bytes::{Buf, BufMut, BytesMut};
 use sierradb_protocol::reply::EventFields;
 use sierradb_protocol::{ErrorCode, FieldList, Sink};
@@ -203,7 +205,7 @@ impl<'a> Encoder<'a> {
             *first = kind;
             self.staged_len += 1 + len;
         } else {
-            self.put_line(kind, itoa::Buffer::new().format(value).as_bytes());
+            self.put_line(kind, value.format_into(&mut NumBuffer::new()).as_bytes());
         }
     }
 
@@ -322,7 +324,7 @@ impl Sink for Encoder<'_> {
     }
 
     fn integer_i64(&mut self, value: i64) {
-        self.put_line(b':', itoa::Buffer::new().format(value).as_bytes());
+        self.put_line(b':', value.format_into(&mut NumBuffer::new()).as_bytes());
     }
 
     fn boolean(&mut self, value: bool) {

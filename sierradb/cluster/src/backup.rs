@@ -12,7 +12,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use sierradb::backup::{BackupError, Frames, LogPlace};
 use sierradb::{BackupReports, Feature, PartitionId, ReadError};
-use sierradb_io::{NodeId, site};
+use sierradb_io::NodeId;
 
 use crate::base::NodeContext;
 use crate::base::limits::{LAST_BACKUPS_INTERVAL, STABLE_COUNT_TIMEOUT};

@@ -88,9 +88,7 @@ pub use base::{id, limits};
 pub use follow::Follower;
 #[doc(hidden)]
 pub use follow::{Source, Sources, Subject, Turn};
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use fuzzing as codecs; // its name in 0.7.0
+
 #[doc(hidden)]
 pub use read::from_cache::Immediate;
 pub use sierradb_protocol::{

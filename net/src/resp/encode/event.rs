@@ -152,8 +152,8 @@ impl<'a> WriteCursor<'a> {
 #[cold]
 fn write_long_integer(value: u64, place: &mut [u8]) -> usize {
     assert!(i64::try_from(value).is_ok(), "{value} is beyond what a reply can carry");
-    let mut buffer = itoa::Buffer::new();
-    let digits = buffer.format(value).as_bytes();
+    let mut buffer = core::fmt::NumBuffer::new();
+    let digits = value.format_into(&mut buffer).as_bytes();
     let mut room = WriteCursor(place);
     room.put(digits);
     room.put(b"\r\n");

@@ -237,13 +237,13 @@ pub(crate) struct WireAppendResult {
     first_partition_sequence: u64,
     last_partition_sequence: u64,
     /// The id, stream version and timestamp of each event.
-    events: SmallVec<[(Uuid, u64, u64); 1]>,
+    events: SmallVec<(Uuid, u64, u64), 1>,
     duplicate: bool,
 }
 
 impl Serialize for WireAppendResult {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut out = SmallVec::<[u8; 96]>::new();
+        let mut out = SmallVec::<u8, 96>::new();
         out.extend_from_slice(self.partition_key.as_bytes());
         out.extend_from_slice(&self.partition_id.to_le_bytes());
         out.extend_from_slice(&self.first_partition_sequence.to_le_bytes());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Moment};
 use sierradb::{
     AppendError, AppendResult, Arrival, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
     Horizon, Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,

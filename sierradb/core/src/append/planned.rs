@@ -27,7 +27,7 @@ pub(crate) struct PlannedEntry {
     /// The append time from the bucket's clock, which never goes backwards.
     pub(crate) append_time_ns: u64,
     /// The assigned version and index data of each event.
-    pub(crate) events: SmallVec<[PlannedEvent; 1]>,
+    pub(crate) events: SmallVec<PlannedEvent, 1>,
     /// The entry's terms for the secondary index.
     pub(crate) terms: IndexTerms,
     pub(crate) body_len: u32,
@@ -95,7 +95,7 @@ impl PlannedEntry {
         };
         let mut events = self.event_refs(drafts).map(appended);
         let events = match events.next() {
-            Some(only) if event_count == 1 => SmallVec::from_buf([only]), // the common case
+            Some(only) if event_count == 1 => SmallVec::from([only]), // the common case
             first => first.into_iter().chain(events).collect(),
         };
         AppendResult {

@@ -396,7 +396,7 @@ impl Planner {
     fn check_streams(
         &self,
         attempt: &mut PlanAttempt<'_>,
-    ) -> Result<SmallVec<[PlannedEvent; 1]>, PlanOutcome> {
+    ) -> Result<SmallVec<PlannedEvent, 1>, PlanOutcome> {
         let PlanAttempt { transaction, .. } = *attempt;
         if let [draft] = transaction.events.as_slice() {
             // Fast path for the common case: a single event has no earlier events to account for.
@@ -404,7 +404,7 @@ impl Planner {
                 attempt.lookup_mut().streams.insert(draft.stream_id.detached());
                 return Ok(SmallVec::new());
             };
-            return Ok(SmallVec::from_buf([self.assign_version(transaction, draft, &stream)?]));
+            return Ok(SmallVec::from([self.assign_version(transaction, draft, &stream)?]));
         }
         let mut earlier = AssignedVersions::new(&transaction.events);
         let mut numbered = SmallVec::with_capacity(transaction.events.len());
@@ -602,7 +602,7 @@ impl Planner {
         &mut self,
         transaction: &Transaction,
         partition: PartitionId,
-        events: SmallVec<[PlannedEvent; 1]>,
+        events: SmallVec<PlannedEvent, 1>,
         now_ns: u64,
     ) -> PlannedEntry {
         let partition_key = transaction.partition_key;

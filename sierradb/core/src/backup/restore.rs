@@ -196,11 +196,8 @@ pub fn restore_from<'a>(
             if let Some(objects) = mirror.objects.as_ref().filter(|_| reads_twice) {
                 objects.open_spool(dir).await;
             }
-            let mut selection = Selection {
-                moment,
-                trims: None,
-                access_files: options.access_files.unwrap_or(|_| Vec::new()),
-            };
+            let access_files = options.access_files.unwrap_or(|_| Vec::new());
+            let mut selection = Selection { moment, trims: None, access_files };
             let (mut may_miss_events, mut last_event) = (false, None);
             if let Some(point) = options.at {
                 let found = find_point(&mirror, &selection.moment, point, on_report).await;

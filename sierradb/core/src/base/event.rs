@@ -203,7 +203,7 @@ pub struct AppendResult {
     /// The sequence of the last event.
     pub last_partition_sequence: u64,
     /// The id, version and timestamp of each event, in order.
-    pub events: SmallVec<[AppendedEvent; 1]>,
+    pub events: SmallVec<AppendedEvent, 1>,
     /// Whether the append was a retry of events that were already stored. The other fields then describe the original append.
     pub duplicate: bool,
 }

@@ -70,7 +70,7 @@ impl Matcher {
             let prefixed = self.prefixes.longest_prefix_of(stream_id).map_or(0, |it| it.selectors);
             left &= self.prefixes.unrestricted | prefixed;
         }
-        let mut found: SmallVec<[&Pattern; 8]> = SmallVec::new();
+        let mut found: SmallVec<&Pattern, 8> = SmallVec::new();
         if left & !self.tags.unrestricted != 0 {
             found.extend(tags.filter_map(|tag| self.tags.find_exact(tag)));
             // Deduplicate the matched tags, because an event can contain the same tag twice.

@@ -43,7 +43,7 @@ pub(crate) fn try_visit_stream(
         return Immediate::Done(Visited { events: 0, has_more: false });
     };
     let wanted = whole.take(range.max_events, range.direction);
-    let (mut left, mut found) = (Some(wanted), SmallVec::<[_; IMMEDIATE_READ_ENTRIES]>::new());
+    let (mut left, mut found) = (Some(wanted), SmallVec::<_, IMMEDIATE_READ_ENTRIES>::new());
     while let Some(window) = left {
         let has_room = found.len() < IMMEDIATE_READ_ENTRIES;
         let entry =

@@ -119,7 +119,7 @@ pub(crate) struct DecodedEvents<'a> {
     /// Version or sequence of the first of `events`; the others follow without a gap.
     first_position: u64,
     /// The matching events. There is nearly always exactly one.
-    events: SmallVec<[DecodedEvent<'a>; 1]>,
+    events: SmallVec<DecodedEvent<'a>, 1>,
 }
 
 impl<'a> DecodedEvents<'a> {

@@ -139,7 +139,7 @@ impl<'a> ScanSink<'a> {
         match self.range.direction {
             Direction::Forward => self.push_all(events),
             Direction::Backward => {
-                self.push_all(events.collect::<SmallVec<[_; 16]>>().into_iter().rev())
+                self.push_all(events.collect::<SmallVec<_, 16>>().into_iter().rev())
             }
         }
     }

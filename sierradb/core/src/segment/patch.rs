@@ -15,7 +15,7 @@ pub(crate) struct Patch {
     pub(crate) start: usize,
     pub(crate) len: usize,
     /// The non-empty pattern, which is repeated to fill `len` bytes.
-    pub(crate) pattern: SmallVec<[u8; 16]>,
+    pub(crate) pattern: SmallVec<u8, 16>,
 }
 
 impl Patch {

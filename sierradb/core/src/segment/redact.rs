@@ -9,7 +9,7 @@
 //! - The frame keeps its mask. The filler byte is even and all mask bytes are odd, so no sector of filler is zero.
 
 use bytes::BufMut;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::crc_fix::fix_bytes;
 use super::event_codec::{
@@ -124,7 +124,7 @@ fn event_patches(
 ) -> impl Iterator<Item = Patch> + use<> {
     const FITS: &str = "no length exceeds one that the frame already has";
     let mut kept =
-        SmallVec::<[u8; 4 * SALT_LEN]>::from(extension::transaction_id_entry(event.extensions));
+        SmallVec::<u8, { 4 * SALT_LEN }>::from(extension::transaction_id_entry(event.extensions));
     kept.extend(event.salt.into_iter().flat_map(|salt| SALT_HEADER.into_iter().chain(salt)));
     let mut lengths = [0; EVENT_HEADER_LEN - EVENT_LENGTHS_AT];
     let mut fields = lengths.as_mut_slice();
@@ -138,8 +138,7 @@ fn event_patches(
     let flags = if event.salt.is_some() { event.flags } else { event.flags.without_salt() };
     fields.put_u16_le(flags.bits());
     let kept_at = start + EVENT_HEADER_LEN + event.stream_id.len() + event.name.len();
-    let filler =
-        Patch { start: kept_at + kept.len(), len: content_len, pattern: smallvec![FILLER] };
+    let filler = Patch { start: kept_at + kept.len(), len: content_len, pattern: [FILLER].into() };
     let lengths = Patch::literal(start + EVENT_LENGTHS_AT, &lengths);
     let patches = [lengths, Patch::literal(kept_at, &kept), filler];
     patches.into_iter().filter(|patch| patch.len > 0)

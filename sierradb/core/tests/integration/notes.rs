@@ -5,9 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::backup::{
-    BackupOptions, Location, Origin, Pace, RestoreOptions, back_up_to, inspect, restore_from,
-};
+use sierradb::backup::{BackupOptions, Location, RestoreOptions, back_up_to, restore_from};
 use sierradb::note::{self, NoteStream};
 use sierradb::repair::{find_manifest, rebuild_manifest};
 use sierradb::{

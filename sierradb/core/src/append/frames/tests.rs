@@ -1,7 +1,6 @@
 use std::iter::once;
 
 use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
-use smallvec::smallvec;
 use uuid::Uuid;
 
 use super::super::planned::PlannedEvent;
@@ -35,13 +34,14 @@ fn push(outbox: &mut WriteQueue, index: u64, byte: u8, payload_len: u64, known_i
         append_time_ns: 0,
         body_len: PlannedEntry::body_len(&drafts, 0),
         salt: None,
-        events: smallvec![PlannedEvent {
+        events: [PlannedEvent {
             id_hash: 0,
             version: 0,
             starts_stream: false,
             stream_hash: 0,
-            place
-        }],
+            place,
+        }]
+        .into(),
         terms: crate::index::secondary::terms::IndexTerms::default(),
         drafts: Vec::new(),
     };

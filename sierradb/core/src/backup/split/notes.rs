@@ -9,7 +9,7 @@ use crate::base::removal::Removal;
 use crate::segment::event_codec::{EventFlags, NewEventRef, decode_events};
 use crate::segment::frame::Frame;
 
-impl SplitWriter<'_, '_> {
+impl SplitWriter<'_> {
     pub(super) async fn add_notes(
         &mut self,
         frame: &Frame,

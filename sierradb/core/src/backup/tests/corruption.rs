@@ -150,7 +150,11 @@ async fn restored_with_holes(io: &Io, moment: &Moment) -> Result<(Vec<u64>, u64)
     let dir = Path::new("/new");
     let refused = restored(io, "/new", Some(moment.time_ms)).await;
     assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
-    let how = RestoreOptions { until_ms: Some(moment.time_ms), accept_holes: true, at: None };
+    let how = RestoreOptions {
+        until_ms: Some(moment.time_ms),
+        accept_holes: true,
+        ..RestoreOptions::default()
+    };
     let done =
         restore_from(io, Location::Directory(Path::new("/mirror")), dir, how, &mut |_| {}).await?;
     let report = verify(io, dir, VerifyOptions::default(), &mut |_| {}).await.unwrap();

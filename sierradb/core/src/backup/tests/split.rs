@@ -135,7 +135,7 @@ fn each_snapshot_has_the_same_events_and_removals_as_after_a_plain_restore() {
             let mut found = Vec::new();
             for count in [2, 4, 8] {
                 let dir = format!("/{visible}-{count}");
-                split(&io, &dir, count, RestoreOptions { until_ms, accept_holes: false, at: None })
+                split(&io, &dir, count, RestoreOptions { until_ms, ..RestoreOptions::default() })
                     .await
                     .unwrap();
                 found.push(verified_contents(&io, &dir, count).await);
@@ -179,8 +179,8 @@ fn a_count_that_leaves_no_room_for_hidden_partitions_is_refused() {
         time_ms: 0,
         events: vec![0; 4],
     };
-    let checked =
-        Split { bucket_count: 16, groups: &mut NoGroups }.check(&moment, RestoreOptions::default());
+    let checked = crate::backup::split::Split { bucket_count: 16, groups: Box::new(NoGroups) }
+        .check(&moment, RestoreOptions::default());
     assert!(checked.unwrap_err().to_string().contains("only these counts: 4, 8, 12."));
 }
 

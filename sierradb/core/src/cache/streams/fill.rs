@@ -15,7 +15,7 @@ pub(crate) struct FillBuffer<'a> {
     /// The encoded events, which have consecutive versions and belong into the same entry.
     bytes: Vec<u8>,
     /// The offset of each event in `bytes`.
-    starts: SmallVec<[usize; 16]>,
+    starts: SmallVec<usize, 16>,
     /// The versions of the first and the last buffered event.
     first: u64,
     last: u64,
@@ -71,7 +71,7 @@ impl<'a> FillBuffer<'a> {
         } else {
             let mut rest = self.bytes.as_slice();
             let ascending = self.starts.iter().rev().filter_map(|start| rest.split_off(*start..));
-            let events: SmallVec<[&[u8]; 16]> = ascending.collect();
+            let events: SmallVec<&[u8], 16> = ascending.collect();
             self.cache.add(name, owner, self.last..self.first + 1, &events);
         }
         self.bytes.clear();

@@ -16,7 +16,7 @@ pub(crate) const SHAPE_LEN: usize = 20;
 #[derive(Debug)]
 pub(crate) struct Filter {
     /// For each part: its shape (`None` if it could not be built) and its offset in `fingerprints`.
-    parts: SmallVec<[(Option<FilterShape>, usize); 1]>,
+    parts: SmallVec<(Option<FilterShape>, usize), 1>,
     fingerprints: Vec<u8>,
     /// The number of low hash bits that were dropped when the filter was built.
     ignored_bits: u8,

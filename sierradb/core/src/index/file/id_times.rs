@@ -14,12 +14,12 @@ const MAX_INTERVALS: usize = 8;
 
 /// Inclusive intervals of milliseconds, sorted and disjoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct IdTimeRanges(pub(super) SmallVec<[(u64, u64); MAX_INTERVALS + 1]>);
+pub(crate) struct IdTimeRanges(pub(super) SmallVec<(u64, u64), { MAX_INTERVALS + 1 }>);
 
 impl IdTimeRanges {
     /// Returns intervals that cover all times, for use when the ids are unknown.
     pub(crate) fn all_times() -> Self {
-        Self(SmallVec::from_slice(&[(0, u64::MAX)]))
+        Self(SmallVec::from(&[(0, u64::MAX)]))
     }
 
     pub(crate) fn add(&mut self, id: &Uuid) {

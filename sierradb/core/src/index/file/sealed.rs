@@ -184,7 +184,7 @@ impl SealedIndex {
     pub(crate) async fn stream_entries(
         &self,
         hash: u64,
-    ) -> Result<SmallVec<[StreamEntry; 1]>, IndexError> {
+    ) -> Result<SmallVec<StreamEntry, 1>, IndexError> {
         let mut found = SmallVec::new();
         let keep = |entry: &[u8]| {
             found.push(decode_stream(entry, self.footer.format).1);

@@ -30,10 +30,10 @@ pub(crate) struct StreamPart<'a> {
 }
 
 /// The entries that one index file has for a stream hash, oldest segment first.
-pub(crate) type StreamParts<'a> = SmallVec<[StreamPart<'a>; 4]>;
+pub(crate) type StreamParts<'a> = SmallVec<StreamPart<'a>, 4>;
 
 /// The frames that one index file lists for an event id hash, as (segment, offset).
-pub(crate) type Candidates<'a> = SmallVec<[(&'a SealedSegment, u64); 1]>;
+pub(crate) type Candidates<'a> = SmallVec<(&'a SealedSegment, u64), 1>;
 
 /// A lookup in progress, which visits the per-segment and merged index files from newest to oldest.
 pub(crate) struct FileSearch<'a> {

@@ -86,7 +86,7 @@ pub(crate) struct FoundStream {
 #[derive(Debug)]
 pub(crate) struct Locations {
     pub(crate) file: Arc<DataFile>,
-    pub(crate) frames: SmallVec<[EventLocation; 1]>,
+    pub(crate) frames: SmallVec<EventLocation, 1>,
 }
 
 #[derive(Debug)]

@@ -74,7 +74,7 @@ fn index_frame(
     if header.kind.has_events() {
         let (key, _, events) = decode_timed_events(header, body)?;
         let events = events.map(|event| event.map(|event| IndexedFields::from(&event)));
-        let events = events.collect::<Result<smallvec::SmallVec<[_; 1]>, _>>()?;
+        let events = events.collect::<Result<smallvec::SmallVec<_, 1>, _>>()?;
         let terms = IndexTerms::from_stored(seed, header.partition, key, &events);
         index.push(header.partition, header.first_sequence, &terms);
     }

@@ -41,7 +41,7 @@ pub(crate) struct IndexTerms {
     /// The latest timestamp among the transaction's events.
     pub(crate) newest_ns: u64,
     /// The name and category hashes of each event.
-    pub(crate) classes: SmallVec<[EventClass; 1]>,
+    pub(crate) classes: SmallVec<EventClass, 1>,
     /// The hash of each tag, with the position of its event.
     pub(crate) tags: Vec<(u64, u16)>,
     /// The hash of the partition key, or `None` if all events are in one stream and use that stream's default key.

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb::backup::{
-    BackupOptions, Location, Origin, Pace, Report, RestoreOptions, Restored, back_up_to, inspect,
-    restore_from,
+    BackupOptions, Location, Report, RestoreOptions, Restored, back_up_to, inspect, restore_from,
 };
 use sierradb::removal::Removal;
 use sierradb::repair::{

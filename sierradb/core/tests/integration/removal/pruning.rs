@@ -7,8 +7,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use sierradb::Feature;
 use sierradb::backup::{
-    BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, inspect,
-    restore_from,
+    BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, restore_from,
 };
 use sierradb::removal::Removal;
 use sierradb_io::DiskOp;
