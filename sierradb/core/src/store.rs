@@ -9,6 +9,8 @@
 //! [`Store::close`] stops admitting appends, waits a bounded time for those in flight, and stops the tasks. Dropping a
 //! store without closing it cancels the tasks, and the next startup recovers as after a crash.
 //!
+//! Opening also syncs the directory, because a killed process may have left entries only in the kernel's cache.
+//!
 //! Invariants:
 //! - Partition `p` belongs to bucket `p % bucket_count`.
 //! - No writer or background task starts before every bucket has recovered.

@@ -8,6 +8,8 @@
 //! An append waits if planning it needs a disk read, or if too many entries or bytes are in flight. A reply that
 //! depends on an uncommitted entry is held until that entry commits, and does not block other appends.
 //!
+//! A bucket reads from disk for up to 16 waiting appends at a time.
+//!
 //! Invariants:
 //! - Appends to one partition are planned in order of arrival: if one waits, later ones wait too. Pipelined appends get
 //!   the same sequences and versions as if they were sent one at a time.

@@ -3,6 +3,9 @@
 //! A redacted frame keeps its checksum, which could be used to confirm a guess of short erased content. To prevent
 //! that, the checksum also covers a salt, which redaction overwrites. Salts come from the operating system's random
 //! source, so an erased salt cannot be predicted from other salts.
+//!
+//! A salt costs 8 bytes. Notes have none, nor has a transaction whose first event has the encryption extension. A
+//! cluster adds salts once all nodes know them.
 
 use std::fmt;
 use std::sync::Arc;

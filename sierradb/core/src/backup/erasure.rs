@@ -4,6 +4,8 @@
 //! records the first unapplied tombstone of each log together with the frames that contain it. A run collects the targets
 //! from there on, and searches the segments from the newest to the oldest until it has found them all.
 //!
+//! If directories cannot be synced, later runs apply the tombstones again, until one finds nothing left to redact.
+//!
 //! # Invariants
 //! - A tombstone is applied only once a listed snapshot contains it, so it always belongs to the history of the mirror.
 //! - It counts as unapplied until all its targets are durably redacted. Until then, a restore applies it.

@@ -8,6 +8,8 @@
 //! `pieces` defines the names, `piece_list` keeps a large catalog small, `commit` reads and writes the catalog, `reader` presents a segment as a
 //! file, `spool` keeps the downloads of a restore, and `writer` uploads.
 //!
+//! A piece is deleted only once neither copy of the catalog lists it.
+//!
 //! # Invariants
 //! - Every write of the catalog is conditional. A run begins by raising its epoch, which stops all earlier runs.
 //! - A run lists only the pieces that it has inherited or uploaded. So a piece of an earlier epoch that a successful

@@ -1,5 +1,8 @@
 //! Restores a backup into a new data directory. [`staging`] describes how servers are kept from opening the directory
 //! until the restore is complete.
+//!
+//! A restore takes no lock on the mirror. It builds the database in `restore.partial/`, moves the buckets into place,
+//! writes `history`, and finally writes a manifest with new ids.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;

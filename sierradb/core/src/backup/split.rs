@@ -4,6 +4,10 @@
 //! keeps the order of the old log, and append times still never decrease. A transaction keeps its partition, its
 //! sequences and its body; only its place in the log is new. [`notes`] handles the server's own records. No-op entries
 //! and membership changes are dropped, because they describe the old replicas.
+//!
+//! The restore reads one old log at a time, and buffers 64 KiB for each part. It fails if the new logs would not trim
+//! the same events with the same chance of an undo, which can happen only after more than 2,048 batches of trims were
+//! pending at once.
 
 mod bucket_log;
 mod notes;

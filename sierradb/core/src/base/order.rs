@@ -11,6 +11,8 @@
 //!   a tick, which is an empty [note](super::note).
 //! - A new leader raises its clock to [`ORDER_LEASE_NS`] after the newest entry of its log.
 //!
+//! The messages that carry the sender's clock are greetings, forwarded appends and replies.
+//!
 //! [`ORDER_LEASE_NS`]: super::limits::ORDER_LEASE_NS
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -7,6 +7,9 @@
 //! |---|---|
 //! | `erased`, `trimmed`, `restored` | the partition, the first sequence, and the delta to each further sequence |
 //! | `elapsed` | the milliseconds since the previous `elapsed` note, and the grace period in milliseconds |
+//!
+//! The metadata of a note has the user and the reason. `restored` makes events visible again unless their trim is
+//! final. `elapsed` ages the trims, makes them final at the end of the grace period, and begins the period of new ones.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

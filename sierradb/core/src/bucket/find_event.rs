@@ -3,6 +3,8 @@
 //!
 //! Ids are unique only within a partition. If several events have the id, all nodes return the same event: the match in
 //! the hinted partition, or otherwise the match in the lowest-numbered partition.
+//!
+//! The hash is in bits 46 to 61 of the id.
 
 use std::sync::Arc;
 

@@ -5,6 +5,9 @@
 //! markers. When file handles run out, it waits and retries. A replica also waits for disk space, while a single node
 //! rejects the appends. Both stop before they have used up the [reserve](crate::directory::reserve).
 //!
+//! Every write is padded with zeros to a 4 KiB boundary. Otherwise the kernel may first have to read the rest of the
+//! block from disk.
+//!
 //! Invariants:
 //! - At most one batch is unsynced at a time, and it lies in one file. Recovery relies on this to tell a torn write
 //!   from corruption.

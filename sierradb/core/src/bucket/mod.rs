@@ -18,6 +18,10 @@
 //!
 //! `append` validates and numbers appends, `maintain` decides when to seal, and `recovery` opens the log. In a cluster,
 //! `replica` takes the place of `writer`, and consensus decides what is committed.
+//!
+//! Only the writer appends to a segment, and writes the state file and the sync markers. Besides it,
+//! `segment::preallocate` extends a segment, `seal` truncates it, `replica::repair` restores corrupt bytes,
+//! `maintain::redaction` overwrites erased content, and `maintain::compaction` replaces a sealed file.
 
 pub(crate) mod append_times;
 pub(crate) mod apply;

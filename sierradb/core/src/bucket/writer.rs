@@ -7,6 +7,10 @@
 //! thread switches can take longer than the sync. With several workers, a writer has its own thread, and lets a worker
 //! acknowledge each batch and wait for the next one to grow. A worker that has nothing else to do does not wait.
 //!
+//! On a shared thread, an append is synced inline if it has at most 32 KiB. An offloaded write also computes the
+//! checksums and updates the index, and keeps the directory locked until it ends. Each sync has a fixed CPU cost, so
+//! with 2 to 99 appends the writer yields up to 8 times and 2 ms, as long as each turn adds appends.
+//!
 //! Invariants:
 //! - An append is acknowledged only after its batch is synced.
 //! - A batch never spans two segments.

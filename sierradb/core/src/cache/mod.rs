@@ -11,6 +11,9 @@
 //! - `parsed_frames` keeps recently used large frames together with the position of each event, so that paging through a large
 //!   transaction does not decode it again for every page.
 //!
+//! A full block cache admits only one in 16 frames from the page cache. If it is too small for one block, a partition
+//! scan keeps its current block itself.
+//!
 //! # Invariants
 //! - Only bytes below a file's stable end are cached, because later bytes may still be written.
 //! - Bytes that were being loaded while their file was invalidated are never stored.

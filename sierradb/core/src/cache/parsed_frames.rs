@@ -6,6 +6,9 @@
 //! position, by stream and version, or by id.
 //!
 //! The lookup tables only supply candidates, which are always compared with the frame itself.
+//!
+//! The cache has its own budget of 32 MiB. At most 8 frames over 1 MiB are loaded at a time, within half of the block
+//! cache's capacity or 16 MiB. A further read waits, and then uses the frame if another read has loaded it.
 
 #![expect(
     clippy::disallowed_types,

@@ -4,6 +4,9 @@
 //! A stream's versions are divided into ranges of 64. An [`Entry`] holds consecutive events of one such range, up to 64 KiB.
 //! Reads [add](FillBuffer) the events that they have fetched from the log, and commits extend entries that end just before them.
 //!
+//! On a single node, a first append with an expected version also creates an entry. A commit of up to 16 KiB extends an
+//! entry, but only eight times between reads, so streams that are only written do not fill the cache.
+//!
 //! Invariants:
 //! - An entry holds only verified, committed events. Readers hide those that were erased or trimmed since.
 //! - The cache never says how long a stream is. A reader takes that from the index.

@@ -5,6 +5,9 @@
 //! it becomes idle, and after a fixed number of syncs while it is busy. Markers go into a [ring](super::marker_ring) in
 //! the checkpoint file of the active segment.
 //!
+//! A marker after every sync would add latency. A busy writer adds one at least every 16 syncs, and a replica counts as
+//! idle after 100 ms.
+//!
 //! Invariants:
 //! - A marker is written only after the sync that it describes has completed.
 //! - Markers are not synced, and no acknowledgement depends on them. Losing one only weakens the evidence that recovery

@@ -1,4 +1,7 @@
 //! Saves copies of the bytes that recovery or repair removes from a log, in the folder `damaged/`.
+//!
+//! Recovery and replicas keep at most 64 MiB per bucket there, and 32 MiB per copy. If there is no room for a copy,
+//! they log that and continue. `sierradb repair` saves everything that it removes, and stops if it cannot.
 
 use std::ops::Range;
 use std::path::Path;

@@ -5,6 +5,13 @@
 //! saves the end of each log outside the bucket folders. Startup refuses the directory if a bucket with no other voter
 //! lacks the segment in which its log had ended. Recovery also uses the saved end as evidence of what was durable.
 //!
+//! The file is written after a seal, after 5 s without work, before `damage.list`, and at shutdown, if any log has
+//! grown.
+//!
+//! A segment that ends before its record counts as corrupt. A refusal names the command that accepts the loss, while a
+//! replica with other voters fetches the missing entries again. Startup also fails if the manifest is missing while
+//! this file or data exists. A single node rebuilds a lost state file from the log.
+//!
 //! Invariants:
 //! - Only entries that are committed and durable on this node are recorded.
 //! - A log only grows, so an old record is weaker but never wrong, and an old copy of a whole directory is consistent.

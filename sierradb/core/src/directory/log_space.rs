@@ -5,6 +5,14 @@
 //! large writes gets space that is only reserved. When the load drops, the reserved space after the writer's claim is
 //! released and prepared again with zeros.
 //!
+//! The thresholds have these reasons:
+//! - An `fdatasync` is fastest on blocks that were already written. With unwritten extents or a growing file, it must
+//!   also update file system metadata. Large batches share that cost, so zeros are skipped while writes average 16 KiB
+//!   or more, or the log grows by more than 32 MiB/s.
+//! - When the load drops, zeros begin 64 KiB after the writer's claim. Without them, up to 24 MiB of small appends
+//!   would each pay for the metadata update.
+//! - A writer that overtakes the background task prepares 1 MiB.
+//!
 //! Invariants:
 //! - Preparing a range and claiming it for a write are mutually exclusive, so zeros never overwrite a frame.
 //! - Space that the writer has claimed is never released.

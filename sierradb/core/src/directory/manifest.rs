@@ -5,6 +5,8 @@
 //! [`text_file`]. Readers ignore unknown keys. They refuse another major version, and accept any minor version if they
 //! know every feature listed in `requires`.
 //!
+//! If the disk is too full to raise `max_transaction_bytes` at startup, the stored limit stays in effect.
+//!
 //! Invariants:
 //! - The file is replaced atomically.
 //! - A running server only raises `max_transaction_bytes` and adds to `requires`. A new size is durable before a larger

@@ -14,6 +14,11 @@
 //! | 40 | 8 | min(commit, durable index) | | 644 | 4+8+8 | the same of those before |
 //! | 48 | 8 | own replica id | | 664 | 8 | index of those before |
 //! | 56 | 16 | incarnation | | 4092 | 4 | CRC32C of 0..4092 |
+//!
+//! The file is written when the term or the vote changes, before a membership change is stored, when a repair begins or
+//! ends, and at shutdown. A single node writes it only at creation and shutdown. A vote is in both slots before it is
+//! sent, so that bit rot in one cannot cause a double vote. At startup, a replica uses the previous members until it
+//! knows that the current ones are committed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

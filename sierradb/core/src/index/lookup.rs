@@ -8,6 +8,28 @@
 //! Frames are verified when they are read. A corrupt frame is recorded in [`corruption_list`] and fails the read. A
 //! corrupt index page is recorded in [`repairs`], and the index is rebuilt from its segment.
 //!
+//! | Lookup | Uncached reads |
+//! |---|---|
+//! | event by id | one page and the frame |
+//! | stream head | one page; a reader also needs a frame if the partition key is not the default |
+//! | range of versions | one page for each index file that has the stream, the postings and the frames |
+//! | partition sequence | the postings and the frame |
+//! | log index | one page and at most 64 frame headers |
+//! | absent key, with all filters in memory | 0.06 pages with 16 index files or runs, and 0.18 with 45 |
+//!
+//! An append looks up one absent key for each new stream, and for each event whose id comes from the client or a write
+//! id.
+//!
+//! | In memory | Size | Eviction |
+//! |---|---|---|
+//! | live index | at most 25 bytes per event, with ten events per stream | at sealing |
+//! | footer, fences and partitions | about 0.1 % of each index file | never |
+//! | filters | 1.2 bytes per event, and per stream in each file | event ids before streams, older files first |
+//! | stream heads | 16 bytes per stream, in tables at most half full | least recently written first |
+//!
+//! The buckets share the budgets for filters and heads equally, except that a bucket may use the filter memory that
+//! others do not need. Startup loads the filters in the background.
+//!
 //! Invariants:
 //! - One lock guards the segment list and the in-memory indexes, and writers raise the watermark under it. A reader
 //!   that sees an event therefore also sees a watermark that covers it.

@@ -1,4 +1,6 @@
 //! Extends a bucket's checkpoint, so that startup need not replay the whole active segment.
+//!
+//! A checkpoint is extended after 32 MiB of log, after 5 s without work, and at shutdown.
 
 use std::path::Path;
 

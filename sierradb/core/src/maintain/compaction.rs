@@ -5,6 +5,10 @@
 //! restarts. Each replica decides for itself. The task pauses to leave the processor and the disk to clients, but less so as
 //! its backlog grows. When the disk is nearly full, it does not pause or wait, and settles for a smaller gain.
 //!
+//! A segment waits while a fifth of its remaining events are in their grace period, and up to three minutes if fewer
+//! are, so that it is not rewritten while a rule still trims it. The pauses are 15 times as long as the work, divided
+//! by the number of workers. Each further segment of a bucket that is waiting cuts them to a quarter.
+//!
 //! # Invariants
 //! - Only the content of erased and of finally trimmed events is dropped.
 //! - A compaction gives way to a redaction or a repair of its segment, and begins again later.

@@ -2,6 +2,8 @@
 //!
 //! Payload sizes alone give a poor estimate: for small events most of the saving comes from compressing headers, and
 //! the content of an already compacted file is compressed.
+//!
+//! The sample has up to 32 trimmed and 32 other events, or 32 blocks for the gain from compression.
 
 use std::collections::BTreeMap;
 use std::error::Error;

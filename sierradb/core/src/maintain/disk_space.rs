@@ -1,4 +1,8 @@
 //! Monitors free disk space, and preallocates space ahead of each bucket's log.
+//!
+//! When all logs together have grown by less than 256 KiB for 250 ms, the task prepares extra space for a burst of
+//! appends, in the next file too. Each log gets as much as its own length, up to 128 MiB and 1/64 of the free space.
+//! This uses disk space and slows startup, which has to read the prepared space.
 
 use std::sync::Arc;
 

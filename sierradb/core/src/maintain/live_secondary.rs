@@ -2,6 +2,8 @@
 //!
 //! Both happen in the background. Index updates for new commits are queued meanwhile, and searches read the unindexed
 //! events from the log.
+//!
+//! The index is saved at shutdown, and whenever its segment has grown by 32 MiB and by an eighth.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -3,6 +3,13 @@
 //! A run is written, synced and renamed, and then atomically replaces the indexes that it was merged from. Only then
 //! are the smaller runs deleted. The segment numbers determine which runs to build, so no other state is stored. After
 //! a crash, startup uses the widest runs that still match their segments.
+//!
+//! Sixteen index files become a run, and sixteen runs one of the next level, so lookups in fewer than 4,096 segments
+//! search at most 45 files. Each level rewrites 12 to 45 bytes per event. A fan-in of 8 would give fewer files but more
+//! write amplification.
+//!
+//! A merge runs at up to 32 MiB/s, and runs never take more than half of the space that appends could use. A failed
+//! merge is retried after 1 s to ten minutes, and a corrupt input is rebuilt meanwhile.
 
 use std::cmp::Reverse;
 use std::error::Error;

@@ -4,6 +4,14 @@
 //! indexes with their tags, overwrites their frames and evicts those from the caches. Finally, it deletes the
 //! diagnostic copies in `damaged/`.
 //!
+//! The task overwrites up to 64 MiB of frames per second, under the journal of `directory::journal`. A failed write or
+//! sync poisons the bucket.
+//!
+//! A node is *pending* until it has finished these steps for all tombstones up to those of a command. It also stays
+//! pending while the bucket's directory has data that `sierradb repair` or a diverged replica has set aside. That can
+//! be the only copy of events, so only the operator deletes it. An erasure cannot find content that a faulty disk has
+//! written into the frame of another event.
+//!
 //! # Invariants
 //! - An event counts as redacted only once all these steps are durable.
 //! - Every step can be repeated, so a crash before the bitmaps are saved only costs time.

@@ -6,6 +6,11 @@
 //! is rebuilt. In a cluster, each intact segment is then [compared](crate::replica::ReplicaLog::scrubbed) with the
 //! leader's.
 //!
+//! The scrub bypasses the block cache. It reads secondary indexes too, but skips runs, which only repeat the index
+//! files. It saves its position after a segment, at most every 10 s, and resumes within ten minutes of startup, so a
+//! pass finishes even on a server that restarts daily. A compacted file is rewritten if one copy of its head or table
+//! is corrupt.
+//!
 //! Invariants:
 //! - The scrub itself never modifies a segment or an index.
 //! - It reports only the first corrupt frame of each segment.

@@ -7,6 +7,10 @@
 //! A failed seal is retried with backoff while the error may be transient. After a permanent error or too many
 //! attempts, the bucket refuses appends: its in-memory index must not keep growing, and stalling forever would hide the
 //! problem. Its events stay readable. A failed truncation or sync is never retried; it poisons the bucket.
+//!
+//! A log counts as fast from 4 MiB/s. Its segment is still sealed at once if it is smaller than 8 MiB, or its live
+//! index exceeds 24 MiB. A lack of space or file descriptors is retried indefinitely, and other failures 16 times. A
+//! corrupt segment header and a live index that contradicts the file are permanent errors.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,6 +3,9 @@
 //! Sealing a segment normally writes its file. This task builds the files of segments that were sealed by an older
 //! release or at startup, replaces lost or unusable files, and merges the postings of many segments. No read or append
 //! waits for this work.
+//!
+//! Files are built newest first, at up to 32 MiB of log per second. A search by prefix that meets a file without ranges
+//! of stream ids uses it, and has it rebuilt.
 
 use std::error::Error;
 use std::time::Duration;

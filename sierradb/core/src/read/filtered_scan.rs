@@ -1,5 +1,9 @@
 //! A filtered scan of a partition. It reads the events that the secondary index cannot rule out, and checks each
 //! against the filter.
+//!
+//! Each call does a fixed amount of work, and returns the sequence at which to continue. A corrupt event stops the scan
+//! only if it is a candidate. Where at most one event in 32 is a candidate, the scan reads and caches single frames
+//! instead of blocks.
 
 use std::ops::Range;
 

@@ -6,6 +6,9 @@
 //!
 //! Read-ahead never changes a result. The scan itself reads the frames that are not in memory. For a stream, they have
 //! already been requested by then, so the disk fetches them in parallel.
+//!
+//! A stream read requests its index pages together, then its postings, and then up to 128 frames, so a cold load waits
+//! for the disk about three times.
 
 use std::hint::black_box;
 use std::ops::{Range, RangeInclusive};

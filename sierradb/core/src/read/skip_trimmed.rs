@@ -1,4 +1,8 @@
 //! Narrows the range of a scan to exclude trimmed events, so that the scan need not read them.
+//!
+//! A stream scan finds its first visible event by a binary search in the trimmed sequences. Other hidden events are
+//! skipped one by one: compacted events that no note trims, as in an old snapshot of a backup, and trims after a lost
+//! note.
 
 use super::frame_span::sequences_in_frame;
 use super::locate;

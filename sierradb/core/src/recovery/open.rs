@@ -8,6 +8,10 @@
 //! single-node bucket serves the events before it and refuses appends, and a replica waits until its log is repaired
 //! from other nodes.
 //!
+//! Before the replay, the state file is synced and an interrupted redaction is finished. A failed read causes up to
+//! three attempts, 0.3 s apart. A page counts as unreadable if it fails in the last attempt and on three further
+//! retries.
+//!
 //! Invariants:
 //! - Recovery truncates only writes that this node never acknowledged. It never truncates corrupt data.
 //! - The log that recovery accepts is durable when it returns.

@@ -17,6 +17,15 @@
 //! any position a clean end: rolling is a pure function of the log, so no frame is missing. If the next file has
 //! content but no valid header, zeros are a clean end too, unless this segment is known to have been longer. The caller
 //! must then classify that file at offset 0, where it finds either a torn first batch or corruption.
+//!
+//! A slice is a part of the header between sector boundaries, or a whole or final partial sector of the body after the
+//! header's last sector. Bytes past the end of the file count as zeros. A segment header is torn if its first 64 bytes
+//! are zero, and invalid if it has another segment's number.
+//!
+//! The file `ends` is evidence too. Commit hints count only on a single node, because a cluster can commit an entry
+//! that this node never synced. Data is beyond one batch if it lies more than 1 MiB plus the largest frame after the
+//! position, is in a later segment, or has a log index that is at least 4,096 higher. A valid frame with the wrong
+//! chain value, log index or term is corruption.
 
 use crate::base::limits::{MAX_BATCH_BYTES, MAX_BATCH_FRAMES};
 use crate::directory::manifest::Manifest;

@@ -2,6 +2,16 @@
 //!
 //! The remaining events keep their sequences, versions, ids and timestamps. The corrupt segment and all later ones are
 //! rewritten, which changes only the framing around the events.
+//!
+//! Placeholders are needed because a subscription could never get past a gap. A placeholder is named `sierradb.lost`
+//! and has no payload. If its stream is unknown, its stream id is `sierradb.lost.` followed by its partition key.
+//!
+//! - If the segment before the corrupt one is empty, the rewrite begins there, because only the last segment may be
+//!   empty.
+//! - Frames before the first loss keep their bytes, so a learner can continue. No-op entries keep membership changes at
+//!   their log index where possible.
+//! - A single flipped bit in a header, or in a body of up to 4 KiB, is corrected. A corrected header must also fit the
+//!   chain.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,11 @@
 //! Sequences and versions are gapless, so any that are missing before a valid frame were lost. The sequences give the
 //! number of lost events, and the stream versions assign them to streams. The remaining ones belonged to streams
 //! without a later event.
+//!
+//! Checkpoints and index files provide the last version of such a stream. Lost sequences that are trimmed go to the
+//! streams whose next event is trimmed, and the others to the streams whose next event is visible. If the last events
+//! of a partition or stream are lost with every record of them, their numbers are reused, which `repair` warns of. A
+//! lost note of an unknown stream is assigned to `users`, because it may have revoked access.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Rebuilds the manifest from the segment files.
+//!
+//! The new manifest has a new database id, and the old file is kept as `manifest.damaged`. If no index file or
+//! checkpoint has the hash seed, the next startup rebuilds all index files.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -4,6 +4,10 @@
 //! writes their effect back into the log: it replaces each lost note that the file reflects with a no-op note, and
 //! appends new notes that redo the removals. Any other lost note becomes a placeholder event and is reported to the
 //! operator.
+//!
+//! If a lost note may have been a removal note, its placeholder in that stream undoes all trims that are not final,
+//! because the note may have undone them. A repair deletes the file `removals`, so startup applies all remaining notes
+//! again.
 
 use std::cmp::Reverse;
 

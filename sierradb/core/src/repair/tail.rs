@@ -1,4 +1,6 @@
 //! Truncates a log at the position where it becomes unreadable.
+//!
+//! The truncation is refused while the bucket has learners, because it could remove the entries that added them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -4,6 +4,10 @@
 //! [`SPACE_STEP_BYTES`], or of [`ZERO_STEP_BYTES`] if zeros are written, and raises the [`AllocatedEnd`] once a step is
 //! durable. The writer never writes past that mark, so it only overwrites durable zeros. Recovery relies on this to
 //! detect torn writes. A file is created without a header, which is written with the first frames.
+//!
+//! Steps of zeros are small, because the log's next sync also flushes them, and logs that grow at the same rate take
+//! their steps together. Large steps would cause visible stalls. A file accepts one write at a time, so zeros are
+//! written in pieces of 1 MiB with a pause of 1 ms, in which the log can write.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! payload is filler that takes up the freed bytes. Four *fix bytes* restore the checksum of the body. They replace the
 //! salt, or in a frame without salt the last four bytes of the first redacted event.
 //!
+//! The filler byte is `X`. Without a salt, content of less than four bytes stays on disk, and only the bitmap of erased
+//! events hides it.
+//!
 //! # Invariants
 //! - The result depends only on which events are redacted, not on the order of the redactions.
 //! - The frame keeps its mask. The filler byte is even and all mask bytes are odd, so no sector of filler is zero.

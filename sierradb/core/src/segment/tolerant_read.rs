@@ -3,6 +3,9 @@
 //! Kernels read whole pages, so a page is the smallest unreadable unit. It is replaced by a byte pattern that is no
 //! valid frame or header. The pattern is non-zero, because zeros would mean that nothing was written there. Reads for
 //! clients do not use this module; they report the disk error.
+//!
+//! If such a page lies after the clean end of a log, recovery truncates the file. The page is then rewritten in full
+//! before an append uses part of it, which lets the disk remap it.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,8 @@
 //! other. Each is a last-writer-wins register, which nodes can merge in any order. Its version, unlike its time, always
 //! rises. So forgetting a time wins over earlier reports, and the next report replaces a time from a wrong clock.
 //!
+//! The file is written after `EBACKUP DONE` or `EBACKUP FORGET` on any node. The file of another database is ignored.
+//!
 //! # Invariants
 //! - A time is never later than the moment at which this process learned of it, whatever the wall clock does afterwards.
 //!   A time in the future therefore cannot keep the age of a backup at zero.

@@ -1,4 +1,6 @@
 //! Lists the frames and events of one segment file in readable form.
+//!
+//! A compacted segment is shown with its original offsets, and redacted events are marked.
 
 use std::fmt;
 use std::path::Path;

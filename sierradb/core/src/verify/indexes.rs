@@ -1,4 +1,7 @@
 //! Compares index files with the segments that they index.
+//!
+//! A redaction does not change the index file, so the digest in the footer is ignored if the segment has a redacted
+//! event.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -9,6 +9,10 @@
 //! The report lists the findings, and says for each bucket how recovery would treat the end of its log. A quick check reads
 //! only what startup reads. [`dump_segment`](dump::dump_segment) lists the frames of one segment file.
 //!
+//! Verification also checks that no log is shorter than its recorded end, that log indexes have no gaps, that append
+//! times never decrease, and that runs and secondary indexes equal rebuilt copies. A log is `clean`, `torn`, `holed`
+//! (with corruption that recovery does not read) or `damaged`.
+//!
 //! # Invariants
 //!
 //! - No data is modified. Repairs belong to recovery and to [`repair`](crate::repair).

@@ -1,4 +1,7 @@
 //! Checks the files that erasure, trimming and compaction add to a bucket.
+//!
+//! An interrupted overwrite is completed in memory and reported as repairable. So is a corrupt `removals` file, or one
+//! corrupt copy of the head or the table of a compacted segment.
 
 use std::path::Path;
 

@@ -7,6 +7,8 @@
 //! - If an entry in flight may match, the transaction waits for its commit. So a refusal always rests on a committed event.
 //!
 //! Later appends to the partition wait behind a waiting transaction, so the part of the log that is left to check shrinks.
+//!
+//! Without tags, any entry of the partition that is in flight may match.
 
 use sierradb_protocol::{Condition, Key, Selector};
 

@@ -1,4 +1,16 @@
 //! Decides which new buckets get each note of an old bucket. A copied note keeps its id, its times and its content.
+//!
+//! | Note | Where it goes |
+//! |---|---|
+//! | in `ticks` | Nowhere, because it concerns only the old leaders. |
+//! | in `features`, `groups`, `users` or `retention` | It stays in bucket 0, with its version. |
+//! | `erased`, `trimmed`, `restored` | To the bucket of the partition that it names. |
+//! | `elapsed`, or a placeholder in `removals` | To all parts, because it affects all pending trims. |
+//! | in `progress` | The notes are replayed, and each part ends with a new base for its partitions. |
+//! | a placeholder in `progress` | To all parts. |
+//! | a placeholder of an unknown stream | It stays in its bucket. |
+//!
+//! The restore fails on any other note.
 
 use super::{SplitShape, SplitWriter};
 use crate::backup::{BackupError, LogPlace};

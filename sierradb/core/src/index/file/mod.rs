@@ -11,6 +11,9 @@
 //!   `sorted_pages`, and loads pages through the block cache with `page_reader`.
 //! - `check` validates a whole file, and `run` merges the files of many segments.
 //!
+//! With ten events per stream, a file takes about 18.6 bytes per event. If frames were corrupt at sealing, only 32 bits
+//! of their ids' hashes are known, so the file has no filter for event ids.
+//!
 //! # Invariants
 //! - The same segment and hash seed always produce the same bytes, so a file can be verified by rebuilding it.
 //! - A file appears under its final name only when it is complete and synced, and is never modified in place.

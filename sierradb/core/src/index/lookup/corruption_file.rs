@@ -2,6 +2,9 @@
 //!
 //! This keeps known corruption visible to operators after a restart. The list is only advisory: if it is missing or
 //! corrupt, each location is rediscovered when it is next read.
+//!
+//! The file is written when the list changes, and around the last writes of a repair in place. A replica syncs the
+//! listed segments at startup.
 
 use std::path::Path;
 

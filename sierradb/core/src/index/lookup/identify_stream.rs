@@ -5,6 +5,8 @@
 //! both is 6 in 10^12. Otherwise the stream may have a different partition key than expected, or the file may have no
 //! check words, so the stream id is read from the entry's first frame. Other frames are read only if the first is
 //! corrupt.
+//!
+//! An append with a wrong partition key that maps to the right partition passes the check word once in 4 billion cases.
 
 use sierradb_protocol::StreamId;
 use uuid::Uuid;

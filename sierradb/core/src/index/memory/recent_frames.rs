@@ -2,6 +2,8 @@
 //!
 //! The frames stay in the buffers that they were written from. Without subscribers only a few buffers are kept, so that
 //! their memory is reused while it is still in the CPU cache.
+//!
+//! A bucket keeps 4 MiB while it has subscribers, and otherwise 128 KiB.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -5,6 +5,9 @@
 //! `state` applies the records, `shared` holds the state of a running bucket, and `file` saves that state for the next
 //! startup.
 //!
+//! A bitmap takes at most two bytes per removed event or one bit per stored event, whichever is less, and almost
+//! nothing for a contiguous range.
+//!
 //! # Invariants
 //! - Only committed records are applied, in order. All replicas with the same records hide the same events.
 //! - An erasure can never be undone, nor can a trim whose grace period has ended.

@@ -11,6 +11,11 @@
 //! - `file` reads the `.sdx` file of a sealed segment, `directory` is its table of contents, and `write` creates it.
 //!   Postings are also merged into files that cover many segments. `file_set` opens both kinds on demand.
 //!
+//! A prefix narrows a search only to categories. Telling the events of one category apart would take several bytes per
+//! event, and the budget of the index is two. A key that is given as a UUID does not narrow a search if it is a
+//! stream's default key, because that stream is unknown and has no postings. Names and categories that share a code add
+//! candidates, but never hide a match.
+//!
 //! # Invariants
 //! - The index only rules events out. A reader checks each candidate against the event itself.
 //! - Where the index is missing, stale or corrupt, every event is a candidate.

@@ -1,4 +1,13 @@
 //! Loads sealed segments from their index files at startup, and rebuilds missing or corrupt indexes.
+//!
+//! A segment counts as sealed only if the next one has a valid header, because the log may have been rolled back into
+//! it. The two newest rolled segments may stay without an index file, and so may a replica's segment whose end can
+//! still move. Every segment before a sealed one must have one, because lookups assume that live indexes are newer than
+//! all sealed segments.
+//!
+//! A new index file that reads back corrupt is written again. If that keeps happening, or the file cannot be read at
+//! all, startup fails, and another attempt may succeed. If corruption prevents the rebuild, the readable log ends
+//! there.
 
 use std::error::Error;
 use std::sync::Arc;

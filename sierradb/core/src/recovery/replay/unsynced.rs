@@ -8,6 +8,13 @@
 //!
 //! The state file, a sync marker or a checkpoint proves a sync. So does the header of the next segment, which is
 //! written only after this segment is synced. On a single node, the commit hint of a frame also proves earlier frames.
+//!
+//! Recovery distrusts readable data in three more ways:
+//! - It removes torn bytes by truncation, because the file system journals the length, while zeros could be lost.
+//!   Without a sync marker, as after a rollback, it also truncates after the last frame.
+//! - It starts over if a position that it read as invalid is valid in a second read. The zeros of a rollback may have
+//!   been only in the page cache.
+//! - A replica rewrites both slots of the state file, because a vote might exist only in the page cache.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

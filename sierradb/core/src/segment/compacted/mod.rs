@@ -5,6 +5,13 @@
 //! replication and backups need not know about compaction. `format` defines the file layout, and `writer` produces the
 //! files. `offline` decides which files a backup, a restore or a repair compacts.
 //!
+//! Compaction has these costs:
+//! - An uncached read decompresses a block, and bit rot makes a whole block unreadable.
+//! - An erasure rewrites the file. The file is expanded before a replica repairs it, and at startup if the log no
+//!   longer continues after it. All of these need free space.
+//! - New replicas and backups receive filler at its full length, and compact it themselves. Their copy takes time in
+//!   proportion to the whole history.
+//!
 //! # Invariants
 //! - A compacted file never changes. A redaction writes a new file, and a repair first decompresses it to a plain
 //!   segment.

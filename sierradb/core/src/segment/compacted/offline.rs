@@ -1,5 +1,7 @@
 //! Compacts the full segments that a backup, restore or repair writes, so that the copied log is no larger than the
 //! original.
+//!
+//! A segment is compacted if it has a finally trimmed event or a quarter of filler, and if that frees an eighth of it.
 
 use std::path::Path;
 use std::sync::Arc;

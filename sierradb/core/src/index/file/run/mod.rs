@@ -9,6 +9,9 @@
 //! - `footer` stores the positions of the sections, and a hash of the footers of the segments' index files.
 //! - `reader` answers lookups. Each entry names its segment, and the entries of one stream are adjacent.
 //!
+//! A run has one filter for each range of hashes, because building a single filter for 256 segments would take
+//! gigabytes of memory.
+//!
 //! # Invariants
 //! - **Any run can be deleted at any time,** because the index files of its segments are kept.
 //! - A run is valid only for the exact index files that it was built from, so code that rewrites a segment can ignore runs.
