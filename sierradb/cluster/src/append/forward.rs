@@ -6,6 +6,14 @@
 //! leader](crate::append::retry_check) what is stored, and retries with the same event ids. That leader either has the
 //! append in its log and returns the original result, or the earlier attempt can never be stored.
 //!
+//! An attempt may take 2 s and is forwarded only once. The deadline is `replication.buffer_timeout_ms`. An append that
+//! depends on an unreadable event waits for the repair: it gets `READERR` only at its deadline, or if no other copy
+//! exists. The requests of groups, erasures and trims wait in the same way.
+//!
+//! Conditions are not stored. They travel in their own kind of message, so a leader that does not know them cannot
+//! store the write unchecked. Before a refusal, the leader also waits for the stream's entries in flight, which
+//! followers may already serve.
+//!
 //! # Invariants
 //!
 //! - An attempt is valid for one term. A leader in another term refuses it, so a delayed attempt cannot store an append

@@ -8,6 +8,8 @@
 //! The current leader can answer reliably, because it has every committed entry of earlier terms, and no other entries
 //! of those terms can appear later. Before answering, it finishes the appends that it has received itself. An append
 //! that timed out may still commit if followers are slow, so the leader also waits for all its pending log entries.
+//!
+//! An append that must not be retried fails with `TRYAGAIN`.
 
 use std::sync::Arc;
 

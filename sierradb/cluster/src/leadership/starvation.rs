@@ -3,6 +3,9 @@
 //! A process that stalls again and again for less than the election timeout would stay the leader, and delay every
 //! request. It notices the stalls because its timers fire late. If all nodes are starved, transfers do not help, so the
 //! pause between them doubles.
+//!
+//! A node is starved if its timers have recently lost 1.5 s, in three or more stalls of at least 200 ms. It then also
+//! requests no leaderships.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,6 +3,10 @@
 //! A node that is low on space says so in its [report](crate::message::report). Every node then decides for each of its
 //! buckets whether a majority can still store appends. A full replica cannot store the log entries that would trim its
 //! events, so it reads those trim notes from other nodes and can then compact.
+//!
+//! A replica stops at three quarters of its reserve and waits for compaction, except during shutdown. If the voters
+//! with room are no majority, the leader refuses appends and reports its last index. The voters store the entries up to
+//! that index from their reserve, so that a new retention rule can be committed.
 
 use std::sync::Arc;
 

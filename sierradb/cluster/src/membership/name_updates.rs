@@ -4,6 +4,9 @@
 //! its recorded one. Names do not affect placement, so they need no feature flag: if a leader of an older release drops
 //! them, a later leader records them again.
 //!
+//! While an active member has no name and a member is down, no new node joins through its seeds, because it may be that
+//! member.
+//!
 //! # Invariant
 //!
 //! A new node that has a name gets no replicas until that name is recorded. So if it loses them, its next directory finds

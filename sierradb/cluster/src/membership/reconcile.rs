@@ -1,5 +1,7 @@
 //! The task that takes the [next step](crate::topology::move_plan) for each bucket that this node leads, and reports the state of the
 //! local replicas to all nodes. Nodes without a replica of a bucket learn its leader from these reports.
+//!
+//! Reports go out every second, and at once after an election.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

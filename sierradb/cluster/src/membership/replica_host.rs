@@ -1,5 +1,10 @@
 //! Creates and starts the replicas that leaders assign to this node, and deletes those that are no longer needed.
 //!
+//! A leader invites one specific life of a node to become a learner, because another life might have held that id and
+//! lost its votes. A removed replica is deleted after the leader has appended the new members again, and the files of a
+//! learner whose creation has failed stay until it is removed. A deletion first renames `state` to `removed`, so that
+//! the next startup can finish it.
+//!
 //! # Invariant
 //!
 //! A replica gets a driver only when its log is intact and its votes are known. Until then it neither votes nor

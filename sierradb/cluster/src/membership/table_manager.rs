@@ -1,6 +1,11 @@
 //! Changes the node [table](crate::topology::node_table). Any node forwards a change to the leader of bucket 0, which appends it to
 //! its log. That leader also makes the automatic changes: it activates new and returning nodes, marks absent ones as
 //! gone, and forgets removed ones.
+//!
+//! A new node is dropped if it does not connect within ten minutes, and a leaving one once the leaders of all buckets
+//! report that it holds no replica. A node's absence does not count while its whole zone is down, unless as many zones
+//! are up as a bucket has replicas. The count starts again when the zone returns, so that its first node does not get
+//! the replicas of the others.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,6 +4,19 @@
 //! A node with a different directory, or an older copy of its own, has lost votes and acknowledged entries. It is
 //! refused with a specific reason, and the others continue without it. Greetings carry the table, so a node that was
 //! down learns about new members from those members.
+//!
+//! A directory has a random *incarnation*, a count of its startups (*boot*), and a random id for each of its last
+//! hundred startups (*lives*). A node syncs each new startup of a peer to disk before it lets that peer participate.
+//!
+//! | Refusal | Cause |
+//! |---|---|
+//! | `KEY_CHANGED` | The key that the link proved differs from the one of the peer's first greeting. |
+//! | `INCARNATION_CHANGED` | The peer has a different directory, usually an empty one. |
+//! | `BOOT_WENT_BACK` | The peer's lives lack the last recorded one, so its directory is an older copy. |
+//! | `FEATURE_UNSUPPORTED` | One of the nodes has enabled a feature that the other's release lacks. |
+//!
+//! The refused node is told, and suspends its replicas. A copy that was made while the node ran, and restored before
+//! any further startup, is not refused; `repair::rollback` lets it catch up.
 
 #[cfg(feature = "recompute")]
 mod recompute;

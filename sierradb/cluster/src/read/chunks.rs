@@ -1,5 +1,7 @@
 //! Serves reads that other nodes have forwarded, one chunk at a time. If the disk is too slow to finish before the
 //! requesting node's timeout, that node receives a partial result and requests the rest.
+//!
+//! A chunk is sent after about a second. It waits for room on its link for up to 2 s, within 128 MiB for all links.
 
 use sierradb::{Direction, EventBatch, EventRecord, ReadError, ReadRange};
 use sierradb_io::{Io, site};

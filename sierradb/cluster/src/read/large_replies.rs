@@ -4,6 +4,9 @@
 //! until the link has sent the reply. It waits for the slot without holding events, and then runs again.
 //!
 //! If the wait is too long, the peer asks again. It sends only a few such retries at a time, because each loads a frame.
+//!
+//! A peer has three slots for replies over 1 MiB. It asks again after 750 ms, three reads per bucket at a time, for up
+//! to eight times `replication.buffer_timeout_ms`.
 
 use std::time::Duration;
 

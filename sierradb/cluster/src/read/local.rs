@@ -3,6 +3,9 @@
 //! While any client wants them, each replica renews its read index several times a second. A replica that is cut off or
 //! lags cannot do that, and its reads become linearizable again.
 //!
+//! The read index is renewed every 300 ms. A heartbeat would not be enough, because a replica can hear its leader and
+//! still be hours behind.
+//!
 //! # Invariants
 //!
 //! - A local read sees everything that was committed [`LOCAL_READ_AGE`] before it began.

@@ -1,4 +1,7 @@
 //! Limits the reads in flight to each peer, and the large replies to its reads.
+//!
+//! At most 512 reads are in flight to one peer, and 128 of them for one bucket. Buckets without a leader share another
+//! 128.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -3,6 +3,9 @@
 //! Raft guarantees that a committed entry is the same in every log that holds it, and that two entries with the same
 //! index and term are identical. So a difference in such an entry proves that the logs have different histories. If the
 //! logs are equal, the comparison reads only one fingerprint from each.
+//!
+//! A *fingerprint* consists of an entry's term, a hash of its content, and its header checksum, which covers the whole
+//! log before it.
 
 use std::ops::RangeInclusive;
 

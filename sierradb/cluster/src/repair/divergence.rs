@@ -7,6 +7,14 @@
 //! 2. If they differ, the replica is *disputed*: it logs an error, ignores that leader and serves no reads.
 //! 3. If that leader proves that a majority follows it, the replica's files are set aside. The leader then finds the replica
 //!    lost, and adds a new one. Otherwise the dispute lasts until the replica has a leader with the same log.
+//!
+//! Only a difference in content counts, because a repair may have stored equal entries as different bytes. Before a
+//! replica sets its files aside, it compares again, and checks that no majority of the voters has its entry. A voter
+//! that does not reply may have it, so the replica asks again.
+//!
+//! After startup, `EGET` and subscriptions wait up to five seconds for the first comparison. A replica follows its
+//! leader unchecked if either log cannot be read within three seconds. Entries that it does not know to be committed
+//! are replaced as usual if their term differs, and no copy is kept.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};

@@ -1,4 +1,11 @@
 //! Repairs corrupt committed entries from other nodes while the replica keeps serving.
+//!
+//! The node scans the segment, and rewrites each unreadable entry once the old header, or the link in the following
+//! frame, proves that the copy is the same entry. If no running replica can read the entry, it asks by position as at
+//! startup.
+//!
+//! If the node is killed between that write and its sync, before it has recorded the corruption, the repair is durable
+//! only once the kernel writes it back. A power loss in between restores the corruption, which is then found again.
 
 use std::sync::Arc;
 

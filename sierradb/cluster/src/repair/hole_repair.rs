@@ -2,6 +2,9 @@
 //!
 //! The log verifies each entry against its own checksums, so this needs no leader. It therefore works while corruption
 //! has suspended a majority of the voters.
+//!
+//! The repair reads the whole log after the corruption, which takes time in proportion to its size. Attempts are 250 ms
+//! to 30 s apart, and start at once when a node connects.
 
 use std::sync::Arc;
 

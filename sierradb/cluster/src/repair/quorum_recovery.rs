@@ -5,6 +5,8 @@
 //! knows it. Every entry that is kept is [verified](super::integrity) first. The result is a new database, as after a restore:
 //! it has a new id and a file `history`, and no node of the old cluster can meet it. While this is in progress, the
 //! [record](crate::peers::cluster_file) says so, and no server starts there.
+//!
+//! `history` counts only entries that are known to be committed, because the lost nodes may have replaced later ones.
 
 use std::path::{Path, PathBuf};
 

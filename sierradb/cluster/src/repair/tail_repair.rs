@@ -4,6 +4,9 @@
 //! It fetches all of the leader's entries after its own commit index, because its uncommitted entries may have been
 //! replaced meanwhile. The leader first confirms its leadership with a majority, which cannot include the corrupt
 //! replica. So the leader's log has every entry that the replica may have acknowledged and that can still be committed.
+//!
+//! The leader's confirmation must start after the replica's request. The replica records that it is being repaired,
+//! saves a copy of the corrupt end, truncates the log, writes the received entries, and starts.
 
 use std::sync::atomic::Ordering;
 

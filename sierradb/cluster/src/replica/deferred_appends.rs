@@ -5,6 +5,8 @@
 //! merges consecutive appends to that follower, and flushes them after [`OWED_ROUNDS`] rounds, after [`MAX_DEFERRAL`], or when
 //! the message grows large.
 //!
+//! Nothing is deferred while two followers are slow.
+//!
 //! # Invariants
 //!
 //! - The merged message is one that Raft could have sent itself, so Raft sees only a delay.

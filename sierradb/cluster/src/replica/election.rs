@@ -5,6 +5,9 @@
 //! its nodes. A slot depends only on data that all voters share, so a seed reproduces a run.
 //!
 //! Slot of a voter: `11 + floor(9 · rank / n)` ticks, `rank = (position + term + group + hash(seed)) mod n`.
+//!
+//! The timeout is set after every step, which overrides the random one of the `raft` crate and avoids its repeated
+//! split votes.
 
 use xxhash_rust::xxh3::xxh3_64;
 

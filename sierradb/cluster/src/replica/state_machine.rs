@@ -4,6 +4,23 @@
 //! Messages that depend on a write are held until the driver reports that ticket as durable, so the replica keeps running
 //! while the disk syncs.
 //!
+//! Raft runs with pre-vote, check-quorum and `ReadOnlyOption::Safe`. A tick is 100 ms, and a heartbeat is sent every
+//! second tick. A leader sends entries before its own fsync, and counts itself toward the quorum only after it.
+//! Conflicting entries are truncated, zeroed and synced before new ones are written. If the disk fails, nothing from
+//! that step is sent.
+//!
+//! These behaviours of `raft` 0.7.0 need workarounds:
+//! - It silently drops `read_index` without a leader, before the first commit of a term, on a term change, or when a
+//!   message is lost. The request is repeated after 4 ticks, with a fresh context.
+//! - It ignores rejections at or below the index that it believes a follower has. So a replica that has lost
+//!   acknowledged entries gets them back before it has a `RawNode`, and one that has lost its votes never gets one.
+//! - It ends the process in impossible states, so corruption is handled before `RawNode::new`.
+//! - It panics when an empty replica is fed from index 1, so the log starts from a base at index 1, term 1.
+//! - It panics at the next commit of a leader that has applied its own removal, so that leader steps down first.
+//! - It replaces a rejected membership change with an empty entry, so changes are proposed as normal entries.
+//! - It lets any learner be promoted, and any replica campaign. So the leader checks that a learner is caught up, and
+//!   only a sole voter campaigns immediately.
+//!
 //! # Invariants
 //!
 //! 1. After each call into the library, every `Ready` is drained, in order.

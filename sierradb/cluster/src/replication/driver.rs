@@ -4,6 +4,13 @@
 //! It then hands writes to the log's writer, sends messages, wakes readers and publishes the replica's [`Status`]. The
 //! driver also throttles copies to learners, and transfers leadership when the local disk is slow, full or unreadable.
 //!
+//! A leader hands over to the most advanced follower if no fsync has completed for a second, if it cannot read entries
+//! that a follower needs, or if its disk is full and a follower has space. A replica whose disk stalls for a second
+//! sends its reads to other nodes.
+//!
+//! At most 1,024 messages from peers wait for a driver, and at most 128 writes or 32 MiB are unsynced. Further messages
+//! and entries are dropped, and Raft resends them.
+//!
 //! # Invariants
 //!
 //! - The driver never waits for the disk, and ticks take priority over all other work, so neither a slow disk nor a

@@ -12,6 +12,9 @@
 //!
 //! What counts as a few entries depends on the whole node, because its load can be spread thinly over many buckets.
 //!
+//! The threshold is eight entries, or two while the node's other buckets together have more than eight uncommitted
+//! ones. The next batch waits for seven eighths as many entries as the last one had.
+//!
 //! # Invariants
 //!
 //! - Under light load, nothing waits.

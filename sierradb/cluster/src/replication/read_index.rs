@@ -1,5 +1,7 @@
 //! Readers that wait for the current commit index. One request to the leader serves all readers that arrived before it
 //! was sent. Several requests can be in flight, so that a reader need not wait for an earlier one to return.
+//!
+//! With 32 requests in flight, further readers share the next one.
 
 #[cfg(feature = "recompute")]
 mod recompute;

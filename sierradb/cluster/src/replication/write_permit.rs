@@ -5,6 +5,8 @@
 //! leaders write at a time, and the others collect entries while they wait, in order of arrival. A turn ends when the
 //! leader's own sync does, so the distance to the followers does not limit the number of rounds in flight.
 //!
+//! There are two turns for every two workers. A round of 64 entries or more needs none.
+//!
 //! # Invariants
 //!
 //! - Nothing waits while a turn is free.

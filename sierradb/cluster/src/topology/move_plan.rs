@@ -17,6 +17,18 @@
 //!
 //! Even a silent voter leaves only after its successor's promotion. It may still return with its log, while a voter that
 //! seems to be caught up may just have lost its disk. Removing it first would make that one loss cost the majority.
+//!
+//! The price of that order is that the bucket briefly needs the new voter as well.
+//!
+//! A replica is *caught up* if it has responded in the last second, has the last change, and lacks only entries that
+//! the leader has in memory. It is *lost* if it is silent, and its node either does not hold it or is not active.
+//!
+//! An odd number of voters grows only once two learners are caught up. If there are too many voters but all are in the
+//! placement and caught up, as after a drain that was cancelled late, a follower is removed and returns as a learner.
+//!
+//! If several voters are to leave, the one in the zone with the most voters goes first. A move within a zone passes
+//! through four voters, two of them in that zone. Removing the old voter first would make the bucket depend on both
+//! other zones instead.
 
 #[cfg(feature = "recompute")]
 mod recompute;

@@ -3,6 +3,9 @@
 //! Each version is stored in full in one entry of bucket 0, so all nodes agree on their order. Nodes keep a copy in
 //! their [record](crate::peers::cluster_file) and send it to their peers. The table lists the trusted directories and the *target*
 //! placement. Each bucket's own log defines its actual members.
+//!
+//! The table has each node's number, incarnation and state. It may take at most a quarter of a segment. Its encoding
+//! cannot gain a field, so every message and file with a table carries zones and names in a trailer.
 
 #[cfg(feature = "recompute")]
 mod recompute;

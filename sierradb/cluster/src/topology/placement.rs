@@ -7,6 +7,9 @@
 //! Later placements are [derived from the previous one](super::rebalance), because recomputing under the load limit
 //! would move more replicas than necessary.
 //!
+//! With few buckets, some nodes can still get much less than their share, so founders with names try up to 64 cluster
+//! ids and take the most even result. The first placement ignores zones, because the first replica ids derive from it.
+//!
 //! Invariants: each bucket gets `min(factor, nodes)` distinct nodes; no node is above [`load_limit`].
 
 use std::collections::BTreeMap;
