@@ -3,6 +3,10 @@
 //! Events reach a worker on two kinds of *track*, each with its own position. The main track moves through all events
 //! of the lane, but skips the events of parked streams. Each parked stream has its own track, which delivers those
 //! skipped events after `EGROUP RETRY`, until it has caught up with the main track. `scheduler` chooses among the tracks.
+//!
+//! The lane of a stream is the 64-bit XXH3 of its id, modulo the number of lanes. The delay of `FAIL` exists only in
+//! memory, and so does a revisit until its first event is done. `DELAY` needs no timer: append times rise within a
+//! partition, so a batch ends before the first event that is too young.
 
 #[cfg(feature = "recompute")]
 mod recompute;

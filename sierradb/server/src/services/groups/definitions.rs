@@ -3,6 +3,22 @@
 //!
 //! The cache may be stale. It is refreshed when a request names an unknown group, when another node has changed a
 //! group, and once per second.
+//!
+//! The event id of a note `created` is the group's id. Its payload is a JSON object:
+//! - `request` has the arguments of `EGROUP CREATE`, which every later release can parse.
+//! - `from_time` or `from_after` has the value of `FROM TIME` or `FROM AFTER`. `request` then has `FROM LATEST`.
+//! - `starts` has the first sequence of each partition.
+//! - `database_id` is the database of these sequences. After a restore or `recover`, a start is lowered to the end of
+//!   the shared history.
+//! - `original` and `is_paused` exist only after `SEEK`: the `request` that first created the group, and whether it is
+//!   paused.
+//!
+//! The payload of `deleted` is the name. `updated` has the `id` and all `settings`: `lease_ms`, `tries`, `delay_ms`,
+//! `revisit_ms` and `is_paused`. All notes are appended with an expected version, so two nodes cannot create one name
+//! twice.
+//!
+//! `SEEK` appends another note `created`, which replaces the group. So the saved positions of one id never go back,
+//! which retention relies on. A request that finds its group gone looks the name up again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,6 @@
 //! Loads, changes and saves the consumer group state that a bucket's leader keeps during one Raft term.
+//!
+//! A delivery number is the epoch × 2³² + a counter. Each leader takes the newest epoch in the notes plus one.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};

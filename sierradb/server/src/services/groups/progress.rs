@@ -6,6 +6,20 @@
 //!
 //! A large save is split into several notes. Newly parked streams are written first, then positions, and unparked
 //! streams last. So a crash in the middle of a save can cause events to be redelivered, but never skipped.
+//!
+//! The keys of a note's object are `epoch`, `base` and `items`. An item is one of these:
+//! - `group` has the group's id, and an object with the `version` of its definition, `is_open`, `lease_ms`, and
+//!   `cursors`: one position for each lane of each partition. The cursors of a closed group have their deliveries too.
+//! - `park` has the group's id, the number of the cursor, the stream id, and an object with the stream's `position`,
+//!   `version`, `reason` and `is_retrying`.
+//! - `unpark` has the first three of these.
+//!
+//! The base moves once a replay has more than twice the current items plus 1,024. Deleted groups drop out then, and the
+//! old notes stay in the log.
+//!
+//! If a crash leaves a park but not the end of its delivery, the repeated `PARK` or `FAIL` ends that delivery with
+//! `NOTFOUND`. If `repair` has replaced a replayed note with a placeholder, a park may be lost. All groups then begin
+//! that bucket again at their start, and the server logs a warning.
 
 #[cfg(feature = "recompute")]
 mod recompute;

@@ -1,4 +1,8 @@
 //! Sends the requests of a client to the leaders of the buckets, and combines their results.
+//!
+//! For a `READ`, every node is asked whether the consumer has a delivery there, or a free lane has events left. With
+//! `BLOCK`, each waits up to a second for one. The client's node does not wait for nodes that lead nothing, and once it
+//! has an offer, it gives each further leader 200 ms.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

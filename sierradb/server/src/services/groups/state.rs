@@ -2,6 +2,12 @@
 //!
 //! A group is *open* while workers may have leases that the log does not show. A leader must commit that, together with
 //! the longest lease, before it delivers. It *closes* the group before a handover and when the group is idle.
+//!
+//! A longer lease needs a new note. A group is idle if it has had no delivery out since the previous periodic save.
+//!
+//! Before a planned transfer or stop, the leader stops delivering, and saves the open deliveries with the closed group.
+//! The next leader takes them over with fresh leases. If the transfer fails, the group is opened again after 2 seconds.
+//! A transfer because of a slow or full disk writes no such note.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! `EERASE`: finds the events, commits their tombstones, and appends notices that announce the erasure.
+//!
+//! If a bucket has no other replica, `EERASE STREAM` skips and counts the versions that it cannot read. Their sequences
+//! are unknown, so they get no tombstones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -11,6 +11,10 @@
 //!
 //! An unreadable event is skipped but not trimmed, because it may belong to a stream that must be kept. It is trimmed
 //! only when the stream version of a later event proves that it has expired. Each pass tries to read it again.
+//!
+//! After skipping an unreadable event, a rule looks up the earlier versions of each stream that it trims. An unreadable
+//! frame is trimmed only if the expired versions account for all of its sequences, so the trimmed events of a stream
+//! stay its oldest ones.
 
 #[cfg(feature = "recompute")]
 mod recompute;

@@ -3,6 +3,10 @@
 //! A leader uses the longest `trim.grace_ms` among the reachable nodes, which must include a majority of the bucket's
 //! voters. So one node with a short setting cannot make a trim permanent early, and a node that is down does not
 //! prevent shortening the period in an emergency.
+//!
+//! The leader measures the elapsed time on its monotonic clock. While a trim is not final, it records that time at
+//! shutdown and up to 1,024 times per grace period. One note adds at most an hour, so an outage that prevents an undo
+//! does not use up a longer grace period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! `EERASURE LIST`: reads the tombstones of all buckets, and the events that they list.
+//!
+//! It reads the whole stream `removals`, so its time grows with the number of trims too.
 
 use futures_util::future::try_join_all;
 use sierradb::note::NoteStream;

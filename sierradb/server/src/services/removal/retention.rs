@@ -2,6 +2,8 @@
 //!
 //! A *pass* applies one rule to all partitions of the bucket. Passes run round-robin in time slices, so a rule with a
 //! large backlog does not delay the other rules.
+//!
+//! A slice lasts 250 ms. The rules and the list of groups are read again before each trim.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

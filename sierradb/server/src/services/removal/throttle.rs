@@ -1,5 +1,8 @@
 //! Throttles retention with pauses, so that clients get most of the server's time, unless the disk would fill up as a
 //! result.
+//!
+//! The pauses are up to 30 times as long as the work. A rule halves them after each time slice in which it has not
+//! passed three times as many events as were appended.
 
 use std::time::Duration;
 

@@ -3,6 +3,15 @@
 //! The marker files protect one data directory. This record also reaches backups and the other nodes. It is a note in the
 //! stream `features`, which has no payload, exists whether or not users are shared, and is skipped by older releases.
 //!
+//! The note is `login-required`. A node whose `default` is open on purpose writes `login-optional`, once all other
+//! nodes report that they are open too.
+//!
+//! A line with `nopass` outranks the record, because it is newer. That fails if `auth.password` or client certificates
+//! have overridden such a line, or if `auth.users` or `auth.users_file` has replaced a shared one. The node then writes
+//! `login-overrides`, and the first two settings and a restore also write the marker `users.overridden`. With either,
+//! the line counts as absent. They are withdrawn at once on the node that receives the request to open the database,
+//! and in the log when all other nodes report that they admit clients without a login.
+//!
 //! Invariants:
 //! - Only a `default` user that a line opens on purpose withdraws the record, and only while no other node is stricter.
 //! - Once a setting has overridden a line with `nopass`, no line shows a purpose any more, because it may be the old one.

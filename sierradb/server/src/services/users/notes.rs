@@ -3,8 +3,19 @@
 //!
 //! A full snapshot of the users consists of any number of `part` records and then one `replaced` record. Each later
 //! `changed` record contains the users that one change has set or removed. `replaced` and `changed` records also state
-//! where the newest snapshot begins, so a reader can skip everything before it. `docs/internals/users.md` describes the
-//! payloads.
+//! where the newest snapshot begins, so a reader can skip everything before it.
+//!
+//! The text consists of lines `user <name> <rules>`, as in `ACL LIST`, and `remove <name>`. Passwords appear only as
+//! hashes.
+//!
+//! | Record | Payload |
+//! |---|---|
+//! | `part` | up to 64 KiB of the text of a snapshot |
+//! | `replaced` | a line `<epoch> <number of parts>`, then the rest of the text |
+//! | `changed` | a line `<epoch> <version of the first note of the newest snapshot>`, then the changed users |
+//!
+//! A change is written as a snapshot if it does not fit into one record, or after 64 changes, or after as many changes
+//! as there are users if that is more. So the cost of a read depends on the number of users, not on their history.
 //!
 //! Invariants:
 //! - `part` records have no effect until their `replaced` record is committed.

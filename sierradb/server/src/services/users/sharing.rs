@@ -3,6 +3,18 @@
 //! In a cluster the log is authoritative: a change is appended first, and each node's file is a copy. On a single-node
 //! server the file is authoritative, and is mirrored to the log for backups and for nodes that are added later.
 //!
+//! A change in a cluster has three steps:
+//! 1. The node reads the newest users, applies the change, and appends the difference with an expected version. If
+//!    another node was faster, it starts again, for up to 5 seconds. It never repeats an append whose outcome is
+//!    unknown, because that could undo a later change.
+//! 2. It puts the users into effect, and rewrites its file. If that fails, the users still apply, and it retries in the
+//!    background.
+//! 3. It tells the other nodes to read the log, and waits for them for up to one second.
+//!
+//! If a node cannot parse a shared line, it keeps its copy and logs the error. A new kind of rule therefore needs its
+//! own feature flag. A single-node server appends the difference after each change, and retries before a backup and at
+//! shutdown.
+//!
 //! Invariants:
 //! - A change is derived from the newest shared users, and is appended only if they are still the newest.
 //! - A node never reverts to older users: if notes are lost, it keeps its copy until `ACL SHARE` begins a later epoch.

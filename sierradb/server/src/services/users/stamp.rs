@@ -1,4 +1,7 @@
 //! The comment in a users file that says which version of the shared users it is a copy of.
+//!
+//! The stamp has the version, event id and epoch of the newest note, and a digest of the users. The digest reveals
+//! manual edits. The event id reveals that the log has lost the note, even if another note has the same version.
 
 use std::fmt;
 

@@ -5,6 +5,9 @@
 //! `default` when that user gets a password or is disabled.
 //!
 //! Invariant: a password that the server has not checked, because the user is `nopass`, raises no standing of `default`.
+//!
+//! The exception is a joining node, which sends a hash of `cluster.secret` as its password, and may then send
+//! `ECLUSTER STATUS`, `JOIN` and `REPLACE`.
 
 use sierradb_net::is_same_machine;
 use sierradb_protocol::Refusal;

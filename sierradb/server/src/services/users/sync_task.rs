@@ -1,5 +1,22 @@
 //! Schedules the synchronisation of a node's users with the shared users in the log: at startup, every second, and
 //! before a backup or shutdown.
+//!
+//! What a node does before it serves clients depends on its directory:
+//! - An unused one, without events or `node.key`, gets the marker `users.new`. A cluster shares its users as soon as
+//!   all nodes have met. A single-node server waits until it has a user and an event, because a directory with notes
+//!   cannot join a cluster.
+//! - After an upgrade, or a restore of a snapshot without users, nothing is shared until `ACL SHARE`.
+//! - A restore to a moment before the last change of users has written the newest users to `users.acl`, and has created
+//!   `users.new`. The file replaces the users in the log, and joining nodes wait for that.
+//! - `recover` has taken the newest copy among its directories, and has created `users.recovered`. If the log continues
+//!   that copy, a single-node server takes the users from the log.
+//! - A node with a copy tries to update it for up to 2 seconds.
+//! - A joined or restored node with the flag `users` waits until it has read the users. Otherwise `default` would have
+//!   all permissions.
+//!
+//! Greetings say which note the sender's copy has, or that the sender has yet to share its first users. A joining node
+//! waits for those, even before the flag is enabled. It also waits for `ACL SHARE` if the log has lost the note of a
+//! peer's copy. Before it copies a peer's restrictions, it reads the log again if that peer has a different copy.
 
 use std::path::Path;
 use std::sync::Arc;
