@@ -1,4 +1,7 @@
 //! Runs a range of seeds on several threads, by default twice each, and collects the failures.
+//!
+//! Both runs must have the same hash of all events. With `--minutes`, one seed in 17 runs twice, and with `--once`
+//! none.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};

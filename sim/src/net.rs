@@ -2,6 +2,9 @@
 //!
 //! turmoil does not retransmit, so a stream that loses a segment stalls forever. Callers must therefore use a deadline
 //! and reconnect, which the contract of `Net` requires anyway.
+//!
+//! turmoil has no bandwidth limit either. Its file system is not used, because it tears only prefixes and has no failed
+//! fsyncs.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,7 @@
 //! Repro files, which hold everything needed to reproduce a failure on another machine or a later version.
+//!
+//! In the small lanes, the seed in the file still draws the content of each request, and in `disk` also the settings
+//! and faults.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

@@ -8,6 +8,14 @@
 //!   faults to the simulation.
 //! - `run`, which executes a script in the actor's environment ([`ActorEnv`]) and checks every result against the model.
 //! - `BUGS`, the deliberate bugs that its checks must catch.
+//!
+//! A fifth of the runs have only one or two roles. Most roles draw a subset of their steps, because steps undo each
+//! other. A run whose faults can destroy the only copy of an event has no roles, because no exact model holds there. In
+//! some runs, `backup` or `offline` stops all servers, and the run continues on the restored or recovered database, in
+//! a new *era*.
+//!
+//! A role takes `Fleet::servers_lock` before it stops, wipes or adds servers, so that two roles never remove a majority
+//! together.
 
 mod actor_env;
 mod backup;

@@ -2,6 +2,10 @@
 //!
 //! The costs of seeds differ by a factor of a thousand, so shares are measured in time. The next seed goes to the share
 //! that is furthest behind. Real time decides only which seeds run, and never what happens in a run.
+//!
+//! Half of the time of `everything` goes to *focused* runs (`--focus --only ROLE`), in which each role runs alone and
+//! with a second role in turn, and prefers its rare options. Over a third of the pairs include `forget`, which then
+//! writes and removes twice as much beside fewer clients, so that the other role reads erased and trimmed streams.
 
 use std::time::Duration;
 

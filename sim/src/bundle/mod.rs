@@ -10,6 +10,13 @@
 //!    (`--lane everything`), in which the connections run concurrently.
 //!
 //! A new command is replayed and compared without any code here. The report lists it as unchecked until `checker` knows it.
+//!
+//! Steps 3 and 4 need the request log (`debug.op_log_bytes`), which every erasure clears. Step 3 needs `--data full`
+//! once a segment is sealed, and judges neither subscriptions nor the order between partitions. Step 4 tries 100
+//! variations (`--seeds`). Users, and the groups and retention rules from before the record, are not restored.
+//!
+//! Only a violation is a failure. A reply can differ from the record because the bug is fixed, requests overlapped, or
+//! a group delivered its partitions in another order.
 
 mod checker;
 mod compare;

@@ -3,6 +3,8 @@
 //! A simulation is a series of boots. Each boot opens the store, checks the recovered state, runs clients, and ends
 //! with a crash at any point (including startup and close), a kill or a clean close. The last boot has no faults: all
 //! data is read back and compared with the model and with the output of the simulator's own log parser.
+//!
+//! A run has up to 32 boots. Half of the runs then continue with `disk_jobs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -2,6 +2,9 @@
 //!
 //! A node that has moved announces its new address, and connections are routed to the machine that has the dialed
 //! address now. Host names follow their machines, as DNS records would.
+//!
+//! Only cluster addresses change, and a node that moves gets the others as its seeds. An empty first node starts only
+//! when it can reach a member, because it would otherwise create a second database.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Mutex, MutexGuard, PoisonError};

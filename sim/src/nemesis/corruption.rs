@@ -6,6 +6,13 @@
 //! - In a cluster, another machine has the same bytes at that moment. So one good copy of everything remains.
 //! - A single server is hit only in the events of sealed segments, which its startup does not read. The bytes are put
 //!   back when the faults end, and the final checks then show whether a background job has lost or spread anything.
+//!
+//! The act flips a bit, or leaves a sector as a lost or misdirected write would, in a cluster usually while all nodes
+//! are stopped. It spares the end of a log and compacted segments, and its runs lack the roles `members` and `offline`.
+//! The act `rot` instead hits any frame, but on only one server.
+//!
+//! Even a committed frame can be newer than all evidence of a sync, because a power loss can drop sync markers, and
+//! commit hints are no evidence on a replica.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -2,6 +2,18 @@
 //!
 //! Recipes and roles plan a short fault phase, and aim some faults at their own steps. Time is therefore inserted into
 //! the finished plan, which moves all later acts and steps together.
+//!
+//! These are the adjustments:
+//! - Most clusters get the time that they usually need to form. The counter `acts-before-first-ack` shows earlier
+//!   faults.
+//! - In an outage, a node is down, paused, stalled or cut off for 0.9 to 1.5 times one of the product's timeouts, and
+//!   rarely for up to three minutes. In `everything`, it may instead hit two nodes, one bucket's files, or all requests
+//!   of some kinds.
+//! - Jitter holds some kinds of task for 10 to 640 ms between their steps. A step ends where a task waits, or calls
+//!   `io.chaos(site!("step.NAME"))`.
+//! - Some kinds of task start seconds late, so that a request takes effect after its sender has given up.
+//! - In `everything`, one client per node keeps appends in flight, and outwaits the server's timeouts. Its subscription
+//!   must reach the end after the faults.
 
 use std::time::Duration;
 

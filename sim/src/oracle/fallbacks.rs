@@ -2,6 +2,8 @@
 //!
 //! A fallback hides the bug that made it necessary. If an index is written or validated wrongly, all replies stay
 //! correct, and only the coverage mark of the fallback or a missing file shows the bug.
+//!
+//! The mark of a new fallback must be listed here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -4,6 +4,8 @@
 //! The model knows only what the clients have sent and received, and when. A request may take effect at any time after
 //! it was sent, even if it gets an error or no reply. So each request is recorded before it is sent, and again if it
 //! succeeds.
+//!
+//! A lease counts from the moment at which its request was sent, so an overlap is reported only if it is certain.
 
 mod replies;
 mod settings;

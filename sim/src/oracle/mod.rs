@@ -5,6 +5,9 @@
 //! [`quorum`] and [`members`] provide the disks' view for a cluster. A failed check returns a
 //! [`Violation`](crate::violation::Violation) with a signature such as `acked/lost`.
 //!
+//! Call a new checker where replies arrive (`workload/checks.rs`) or where disks are read (`oracle/disk_log.rs`,
+//! `lane/everything/audit.rs`, `lane/consensus/checks.rs`).
+//!
 //! Invariants:
 //! - Checkers see replies, disk contents, disk operations and coverage marks, but never the store's internal state.
 //! - A signature contains nothing specific to one run, because failures are grouped and shrunk by signature.

@@ -1,4 +1,8 @@
 //! Enables the product's checks of its derived state (`Io::recompute`), and reads the logs that they compare it with.
+//!
+//! Those checks are in the files named `recompute.rs`. They require that cached state equals its source, and that
+//! replicas, membership plans and group cursors keep their invariants. They are compiled only with the feature
+//! `recompute`, run only in simulation, and panic at a difference.
 
 use std::any::Any;
 

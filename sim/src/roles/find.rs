@@ -4,6 +4,10 @@
 //! generate their requests from one small [`vocabulary`], so that filters and conditions often match. In a third of the
 //! runs the database derives partition keys from the `{…}` part of stream names. [`keys`] checks that all commands and
 //! nodes apply the database's key rule, which is `single` in a few runs.
+//!
+//! Runs with `single` have only the roles `groups`, `members`, `order` and `service` besides. The role also restarts a
+//! node with missing or corrupt `.sdx` files. After the faults, every node must decide a conditional write. No strict
+//! write may fork an acknowledged stream, and `EWRITTEN` must find every acknowledged write and no refused one.
 
 mod keys;
 mod reader;

@@ -3,6 +3,10 @@
 //! Each actor has one [`group`]. Its [`worker`]s and its [`operator`] run concurrently, each as a [`client`] that picks
 //! its own nodes. After the faults, [`post_fault`] processes the remaining events, and [`outage`] fills a lane with
 //! parked streams. [`crate::oracle::group`] checks all replies.
+//!
+//! In some runs, the role adds a clean restart, reads through a deposed leader, creates a group while a leader's disk
+//! stalls, or deletes and recreates its group. An isolated node must neither deliver nor acknowledge, delivery numbers
+//! must rise, and replaced deliveries must be refused.
 
 mod changes;
 mod client;

@@ -5,6 +5,10 @@
 //! commands accepted. [`losses`] destroys disks and machines, and [`directory_copies`] starts servers on directories that the
 //! cluster must refuse. [`era`] rebuilds the cluster after a restore or a recovery. [`zones`] changes and
 //! cuts off zones, [`addresses`] moves nodes to other addresses, and [`names`] gives all nodes one command line.
+//!
+//! A quarter of the runs have zones, and another quarter names. One in fifty has nine nodes and only this role, and
+//! cuts off a zone after its moves. No empty or restored node may become a second database, and `/caught-up` may pass
+//! only once a node votes again.
 
 mod addresses;
 mod commands;

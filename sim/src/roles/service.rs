@@ -2,6 +2,9 @@
 //!
 //! While a majority of a bucket's voters is up, free of faults and connected, an append through one of them must succeed within
 //! [`BOUND_MS`]. So that this is tested often, the role keeps one node faulty for longer than that.
+//!
+//! During a change of voters, that needs a majority of both the old and the new voters. A restarted founder must also
+//! reach a seed.
 
 mod local_reads;
 

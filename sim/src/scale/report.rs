@@ -1,4 +1,7 @@
 //! Collects the figures of several cluster sizes, and judges their growth.
+//!
+//! No figure may grow by more than half from nine nodes to the largest cluster, except the idle rate, because each node
+//! has a link to every other.
 
 use std::collections::BTreeMap;
 

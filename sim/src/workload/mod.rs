@@ -6,6 +6,9 @@
 //! they depend on earlier replies. [`replies`] parses the replies. Both kinds of client pass their results to [`checks`], which
 //! calls the checkers.
 //!
+//! For a new request, extend `Request` in `plan`, then `random_plan`, `requests` and `replies`, where `check_error`
+//! lists the acceptable errors.
+//!
 //! Invariants:
 //! - A plan is plain data, and the shrinker may remove any part of it.
 //! - A [`payload`] is computed from its submission, so every byte that is read back can be traced to one append.

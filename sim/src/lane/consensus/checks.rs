@@ -1,4 +1,8 @@
 //! The consistency checks that run at the end of the replication and membership simulations.
+//!
+//! The logs are compared at a fixed time after the clients stop. Only with lowered limits, or if a replica still waits
+//! for its disk to seal segments, do the checks first wait up to a minute for replicas that are catching up, as long as
+//! one of them commits events every second.
 
 use std::collections::{BTreeMap, BTreeSet};
 

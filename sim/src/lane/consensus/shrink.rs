@@ -1,4 +1,6 @@
 //! Shrinks the faults and the workload of the lanes `replica` and `members`.
+//!
+//! Requests are removed a second of one node at a time.
 
 use super::ConsensusSpec;
 use super::params::RunParams;

@@ -1,4 +1,8 @@
 //! Injects [`Corruption`], and tracks when it or a failing disk explains `READERR`.
+//!
+//! In a cluster, that is only while corruption is unrepaired and another fault may keep the good copy away. The lane
+//! `replica` accepts it only after a disk has lost data or failed, and never for an append that began after the faults.
+//! On a single server, the bucket must stay writable, and `EGET` may fail only for the events that were hit.
 
 use crate::nemesis::corruption::Corruption;
 use crate::workload::context::RunContext;

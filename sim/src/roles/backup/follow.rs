@@ -2,6 +2,9 @@
 //!
 //! The tool must not exit. A snapshot that it reports must be durable, must have everything that was acknowledged
 //! before its cut, and must be a prefix of `EALL ORDERED`. Once the faults have ended, it must keep its deadlines.
+//!
+//! The tool has to catch up within a minute, get a new append within 5 seconds, and lose erased content within a
+//! minute.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -9,6 +9,9 @@
 //! - The digests of segments, and their hashes, are cleared before the comparison.
 //!
 //! No request searches for a secret tag, because its hash would decide which index pages are read.
+//!
+//! A pair is skipped, and counted as `twins-diverged`, if its disk operations differ, or if its disks have applied
+//! different numbers of changes at a power loss, which then keeps different unsynced data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
