@@ -2,8 +2,8 @@
 //!
 //! The state of an event depends only on how many removal records of its bucket are applied. A read must reflect at
 //! least the record counts that applied when it started ([`RemovalCounts`]), and may reflect any later durable records.
-//! [`super::permits`] checks that a client requested every removal, so other checkers can accept exactly the gaps and
-//! the erased events that this history allows.
+//! [`super::removal_permits`] checks that a client requested every removal, so other checkers can accept exactly the
+//! gaps and the erased events that this history allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Holds back a new leader's entries until this replica has [compared](crate::repair_entries::divergence) its log with the
+//! Holds back a new leader's entries until this replica has [compared](crate::repair::divergence) its log with the
 //! leader's log.
 //!
 //! Raft assumes that entries with the same index and term are equal. That is false for data directories that ran in
