@@ -56,8 +56,6 @@ impl FrameReader {
         Self { window: self.window.on_unreadable(unreadable), ..self }
     }
 
-    #[must_use]
-
     /// Returns the next frame, or `None` if the reader is exactly at the end of the file. An error does not advance the
     /// reader.
     ///
