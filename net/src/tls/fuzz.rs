@@ -1,4 +1,4 @@
-//! The entry point through which fuzzers reach our parsers of PEM files and certificates.
+//! The entry point through which fuzzers reach the reading of PEM files and certificates.
 
 use bytes::Bytes;
 
@@ -16,5 +16,5 @@ pub fn parse_certificates(bytes: &[u8]) -> usize {
         // The results are ignored: the fuzzer only looks for panics.
         drop((certificate.check_use(Role::Server), certificate.check_issuer(Role::Client, 1)));
     });
-    parsed.filter_map(|certificate| certificate.common_name()).count()
+    parsed.filter(|certificate| certificate.common_name().is_some()).count()
 }

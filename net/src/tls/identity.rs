@@ -36,9 +36,9 @@ impl Identity {
         let encoded = file.certificates(warnings)?;
         let parsed = parse_all(file, &encoded)?;
         let keys = signing_keys(key_file, provider)?;
-        let key_of = |certificate: &Certificate<'_>| {
+        let key_of = |certificate: &Certificate| {
             let is_it = |key: &&Arc<dyn SigningKey>| {
-                key.public_key().is_some_and(|public| public.as_ref() == certificate.key_info)
+                key.public_key().is_some_and(|public| certificate.has_key(&public))
             };
             keys.iter().find(is_it)
         };
@@ -46,11 +46,12 @@ impl Identity {
             || TlsError::OtherKey { certificate: file.path.clone(), key: key_file.path.clone() };
         let first = parsed.iter().find(|it| key_of(it).is_some()).ok_or_else(other_key)?;
         // The file may contain both an old and a renewed certificate, so use the certificate that expires last.
-        let is_own = |it: &Certificate<'_>| it.subject == first.subject && key_of(it).is_some();
+        let is_own = |it: &Certificate| it.subject() == first.subject() && key_of(it).is_some();
         let all = || parsed.iter().zip(&encoded);
         let own = all().rev().filter(|(it, _)| is_own(it));
         let (leaf, der) =
-            own.max_by_key(|(it, _)| it.validity.not_after_secs).ok_or_else(other_key)?;
+            own.max_by_key(|(it, _)| it.validity().not_after_secs).ok_or_else(other_key)?;
+        leaf.check_version().map_err(|error| file.unusable_error(CERTIFICATE, &error))?;
         let others = all().filter(|(it, _)| !is_own(it)).map(|(_, der)| der);
         let chain = std::iter::once(der).chain(others).cloned().collect();
         let key = Arc::clone(key_of(leaf).ok_or_else(other_key)?);
@@ -59,15 +60,11 @@ impl Identity {
     }
 }
 
-fn parse_all<'a>(
-    file: &PemFile,
-    encoded: &'a [CertificateDer<'_>],
-) -> Result<Vec<Certificate<'a>>, TlsError> {
-    let parse = |(der, number): (&'a CertificateDer<'_>, u32)| {
-        let cause = || format!("certificate {number} in it is corrupt; copy the file again");
-        Certificate::parse(der).ok_or_else(|| file.unusable_error(CERTIFICATE, &cause()))
-    };
-    encoded.iter().zip(1..).map(parse).collect()
+fn parse_all(file: &PemFile, encoded: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, TlsError> {
+    let numbered = encoded.iter().zip(1..);
+    numbered
+        .map(|(der, number)| Certificate::parse(der).ok_or_else(|| file.undecodable_error(number)))
+        .collect()
 }
 
 fn signing_keys(
@@ -88,16 +85,16 @@ fn signing_keys(
 
 /// Returns the period in which `leaf` and its intermediate CAs in `all` are all valid. The root CA is ignored, because
 /// clients use their own copy of the root certificate.
-fn chain_validity(leaf: &Certificate<'_>, all: &[Certificate<'_>]) -> Validity {
-    let issuer_of = |child: &&Certificate<'_>| {
-        let issuers = all.iter().filter(|it| it.subject == child.issuer);
-        let newest = issuers.max_by_key(|it| it.validity.not_after_secs);
-        newest.filter(|it| it.subject != it.issuer)
+fn chain_validity(leaf: &Certificate, all: &[Certificate]) -> Validity {
+    let issuer_of = |child: &&Certificate| {
+        let issuers = all.iter().filter(|it| it.subject() == child.issuer());
+        let newest = issuers.max_by_key(|it| it.validity().not_after_secs);
+        newest.filter(|it| !it.is_self_issued())
     };
     // `take` ends the walk if issuers form a cycle.
     let issuers = std::iter::successors(issuer_of(&leaf), issuer_of).take(all.len());
-    issuers.fold(leaf.validity, |so_far, issuer| Validity {
-        not_before_secs: so_far.not_before_secs.max(issuer.validity.not_before_secs),
-        not_after_secs: so_far.not_after_secs.min(issuer.validity.not_after_secs),
+    issuers.fold(leaf.validity(), |so_far, issuer| Validity {
+        not_before_secs: so_far.not_before_secs.max(issuer.validity().not_before_secs),
+        not_after_secs: so_far.not_after_secs.min(issuer.validity().not_after_secs),
     })
 }

@@ -1,9 +1,9 @@
-//! Finds certificates and keys in PEM files that people have joined, pasted and edited.
+//! Reads certificates and keys from PEM files that people have joined, pasted and edited.
 //!
-//! The parser of rustls silently skips a block that does not begin at the start of a line, as after `cat` of a file
-//! without a final newline. So this module finds the blocks, and rustls only decodes them. A block may be indented or
-//! quoted, and its line breaks may have become spaces or `\n`. A block that is commented out is never used. Any other
-//! certificate that cannot be used causes an error or a warning.
+//! The reader of rustls silently skips a block whose `BEGIN` marker is not a line of its own, as after `cat` of a file
+//! without a final newline. So the markers are first moved to their own lines. A block may be indented or quoted, and
+//! its line breaks may have become spaces or `\n`. A block that is commented out is never used. Any other certificate
+//! that cannot be used causes an error or a warning.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,63 +13,60 @@ use super::files::{PemFile, TlsError};
 pub(super) const CERTIFICATE: &str = "certificate";
 pub(super) const KEY: &str = "private key";
 
-const BEGIN: &str = "-----BEGIN ";
-const DASHES: &str = "-----";
+const CORRUPT: &str = "a PEM block in it is truncated or corrupt, or has other text before -----BEGIN on its line; \
+     copy the file again";
 
-/// The text between a `BEGIN` line and its `END` line.
-#[derive(Debug)]
-struct Block {
-    label: String,
-    body: String,
-    line: usize,
-}
-
-/// The PEM blocks found in a file, and a message for each part of the file that was skipped.
-#[derive(Debug, Default)]
-struct Blocks {
-    found: Vec<Block>,
-    skipped: Vec<String>,
-}
+/// Labels of blocks with certificates that rustls does not read, and the `openssl` command that converts them.
+const OTHER_FORMATS: [(&str, &str); 3] = [
+    ("TRUSTED CERTIFICATE", "x509"),
+    ("X509 CERTIFICATE", "x509"),
+    ("PKCS7", "pkcs7 -print_certs"),
+];
 
 impl PemFile {
-    /// Returns the certificates in this PEM file, and adds a warning for each skipped certificate. Fails if none is
-    /// usable.
+    /// Returns the certificates in this PEM file, and adds a warning for those in other formats. Fails if there are
+    /// none, or if one is corrupt.
     pub(super) fn certificates(
         &self,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let mut blocks = self.blocks(CERTIFICATE)?;
-        let path = self.path.display();
-        for Block { label, line, .. } in &blocks.found {
-            let command = match label.as_str() {
-                "TRUSTED CERTIFICATE" | "X509 CERTIFICATE" => "x509",
-                "PKCS7" => "pkcs7 -print_certs",
-                _ => continue,
-            };
-            blocks.skipped.push(format!(
-                "the {label} block at line {line} is not supported; convert it with `openssl {command} -in {path} -out new.crt`"
-            ));
+        let (text, path) = (self.normalized(), self.path.display());
+        let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
+        // Counting the markers also finds the blocks that rustls skips without an error.
+        let count = |marker: &str| {
+            text.matches(marker).count() - text.matches(&format!("{marker} REQUEST")).count()
+        };
+        if [count("BEGIN CERTIFICATE"), count("END CERTIFICATE")] != [found.len(); 2] {
+            return Err(self.unusable_error(CERTIFICATE, &CORRUPT));
         }
-        let certificates = self.decode(&blocks, CERTIFICATE, &["CERTIFICATE"])?;
-        warnings.extend(
-            blocks.skipped.iter().map(|cause| format!("a part of {path} is ignored: {cause}")),
-        );
-        Ok(certificates)
+        let other = OTHER_FORMATS.iter().find(|it| text.contains(&format!("-----BEGIN {}", it.0)));
+        let skipped = other.map(|(label, command)| {
+            format!("the {label} block is not supported; convert it with `openssl {command} -in {path} -out new.crt`")
+        });
+        if found.is_empty() {
+            let cause = skipped.unwrap_or_else(|| self.explain_missing(&text, "x509"));
+            return Err(self.unusable_error(CERTIFICATE, &cause));
+        }
+        warnings.extend(skipped.map(|cause| format!("a part of {path} is ignored: {cause}")));
+        Ok(found)
     }
 
     /// Returns the unencrypted private keys in this PEM file. Fails if there are none.
     pub(super) fn keys(&self) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
-        let mut blocks = self.blocks(KEY)?;
-        let is_encrypted =
-            |it: &mut Block| it.label.contains("ENCRYPTED") || it.body.contains(",ENCRYPTED");
-        if blocks.found.extract_if(.., is_encrypted).count() > 0 {
-            let path = self.path.display();
-            let cause = format!(
-                "it has a passphrase; remove that with `openssl pkey -in {path} -out new.key`"
-            );
-            blocks.skipped.insert(0, cause);
-        }
-        self.decode(&blocks, KEY, &["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"])
+        let (text, path) = (self.normalized(), self.path.display());
+        // The reader's errors are not passed on, because they may quote a part of a key.
+        let found: Vec<_> = PrivateKeyDer::pem_slice_iter(text.as_bytes()).flatten().collect();
+        let cause = if !found.is_empty() {
+            return Ok(found);
+        } else if text.contains("ENCRYPTED") {
+            format!("it has a passphrase; remove that with `openssl pkey -in {path} -out new.key`")
+        } else if ["", "RSA ", "EC "].iter().any(|it| text.contains(&format!("BEGIN {it}PRIVATE")))
+        {
+            CORRUPT.to_owned()
+        } else {
+            self.explain_missing(&text, "pkey")
+        };
+        Err(self.unusable_error(KEY, &cause))
     }
 
     pub(super) fn unusable_error(
@@ -80,101 +77,50 @@ impl PemFile {
         TlsError::Unusable { path: self.path.clone(), wanted, cause: cause.to_string() }
     }
 
-    fn blocks(&self, wanted: &'static str) -> Result<Blocks, TlsError> {
-        split_blocks(&String::from_utf8_lossy(&self.text))
-            .map_err(|line| self.corrupt_error(wanted, line))
+    /// Returns the error for the certificate with this 1-based number, which cannot be decoded.
+    pub(super) fn undecodable_error(&self, number: u32) -> TlsError {
+        let cause = format!(
+            "certificate {number} in it is corrupt, or has a date before 1970; copy the file again, or issue a new one"
+        );
+        self.unusable_error(CERTIFICATE, &cause)
     }
 
-    fn decode<T: PemObject>(
-        &self,
-        blocks: &Blocks,
-        wanted: &'static str,
-        labels: &[&str],
-    ) -> Result<Vec<T>, TlsError> {
-        let mut decoded = Vec::new();
-        for Block { label, body, line } in &blocks.found {
-            if labels.contains(&label.as_str()) {
-                let text = format!("{BEGIN}{label}{DASHES}\n{body}\n-----END {label}{DASHES}\n");
-                // The parser's own message is not passed on, because it may quote a part of a key.
-                let item = T::from_pem_slice(text.as_bytes());
-                decoded.push(item.map_err(|_| self.corrupt_error(wanted, *line))?);
-            }
+    /// Returns the text without comments, indentation and quotes, and with a line break after each marker.
+    fn normalized(&self) -> String {
+        let text = String::from_utf8_lossy(&self.text).replace('\u{feff}', "");
+        let lines = text.split(['\n', '\r']).filter(|line| !line.trim_start().starts_with('#'));
+        let mut text = lines.collect::<Vec<_>>().join("\n");
+        for (from, to) in [
+            ("\\n", "\n"),
+            ("\\r", "\n"),
+            ("----------", "-----\n-----"),
+            ("CERTIFICATE-----", "CERTIFICATE-----\n"),
+            ("KEY-----", "KEY-----\n"),
+            ("-----END ", "\n-----END "),
+        ] {
+            text = text.replace(from, to);
         }
-        if decoded.is_empty() {
-            return Err(self.unusable_error(wanted, &self.explain_missing(blocks, wanted)));
-        }
-        Ok(decoded)
+        let is_padding = |it: char| it.is_whitespace() || matches!(it, '"' | '\'');
+        text.lines().map(|line| line.trim_matches(is_padding)).collect::<Vec<_>>().join("\n")
     }
 
-    fn corrupt_error(&self, wanted: &'static str, line: usize) -> TlsError {
-        let cause =
-            format!("the PEM block at line {line} is truncated or corrupt; copy the file again");
-        self.unusable_error(wanted, &cause)
-    }
-
-    fn explain_missing(&self, blocks: &Blocks, wanted: &str) -> String {
+    /// Explains why `text` has no block of the wanted type, which the `openssl` command `tool` handles.
+    fn explain_missing(&self, text: &str, tool: &str) -> String {
         let path = self.path.display();
-        if let Some(cause) = blocks.skipped.first() {
-            cause.clone()
-        } else if let Some(Block { label, .. }) = blocks.found.first() {
+        let label = text.lines().find_map(|it| it.strip_prefix("-----BEGIN ")?.split_once("-----"));
+        if let Some((label, _)) = label {
             format!("it holds a block of the type {label}; are two files swapped?")
         } else if self.text.trim_ascii().is_empty() {
             "it is empty".to_owned()
-        } else if self.text.windows(6).any(|bytes| bytes == b"-\0-\0-\0") {
+        } else if text.contains("-\0-\0-\0") {
             "it is saved as UTF-16; save it as UTF-8".to_owned()
         } else {
-            let tool = if wanted == KEY { "pkey" } else { "x509" };
             format!(
                 "it is not PEM, which has a line that starts with -----BEGIN; convert DER with `openssl {tool} -inform der \
                  -in {path} -out new.pem`, and PKCS #12 with `openssl pkcs12 -nodes -in {path} -out new.pem`"
             )
         }
     }
-}
-
-/// Splits `text` into PEM blocks. If a block is unterminated, returns its starting line number as the error.
-fn split_blocks(text: &str) -> Result<Blocks, usize> {
-    let (mut blocks, mut rest, mut line) = (Blocks::default(), text, 1);
-    while !rest.is_empty() {
-        let (first, after) = rest.split_once(['\n', '\r']).unwrap_or((rest, ""));
-        let before = rest;
-        match first.split_once(BEGIN).filter(|(lead, _)| is_padding(lead)) {
-            Some((lead, _)) => {
-                let begun = rest.get(lead.len() + BEGIN.len()..).unwrap_or_default();
-                let (label, inner) = begun.split_once(DASHES).ok_or(line)?;
-                let (body, after) =
-                    inner.split_once(&format!("-----END {label}{DASHES}")).ok_or(line)?;
-                if body.contains(BEGIN) || label.contains(['\n', '\r']) {
-                    return Err(line);
-                }
-                let body = strip_line_breaks(body);
-                blocks.found.push(Block { label: label.to_owned(), body, line });
-                rest = after;
-            }
-            None => {
-                let is_marker =
-                    ["BEGIN CERTIFICATE", "END CERTIFICATE"].iter().any(|it| first.contains(it));
-                if is_marker && !first.trim_start().starts_with('#') && blocks.skipped.is_empty() {
-                    blocks.skipped.push(format!(
-                        "line {line} belongs to a certificate that does not start with a line -----BEGIN CERTIFICATE-----"
-                    ));
-                }
-                rest = after;
-            }
-        }
-        line += before.get(..before.len() - rest.len()).unwrap_or_default().matches('\n').count();
-    }
-    Ok(blocks)
-}
-
-/// Returns whether `text` consists only of whitespace, escaped line breaks, quotes and byte order marks, which editors,
-/// shells and YAML may put before a PEM block.
-fn is_padding(text: &str) -> bool {
-    strip_line_breaks(text).chars().all(|c| matches!(c, '\u{feff}' | '"' | '\''))
-}
-
-fn strip_line_breaks(text: &str) -> String {
-    text.replace("\\n", "").replace("\\r", "").split_whitespace().collect()
 }
 
 #[cfg(test)]
@@ -210,23 +156,38 @@ mod tests {
     #[test]
     fn commented_out_pem_certificate_is_ignored_without_a_warning() {
         let commented: String = ONE.lines().map(|line| format!("# {line}\n")).collect();
-        assert_eq!(read(&format!("{commented}{ONE}")), Ok((1, vec![])));
+        let escaped = format!("\u{feff}# \"{}\"\n", ONE.repeat(2).replace('\n', "\\n"));
+        assert_eq!(read(&format!("{escaped}{commented}{ONE}")), Ok((1, vec![])));
     }
 
     #[test]
     fn an_unusable_certificate_causes_a_warning_or_an_error() {
-        for (odd, cause) in [
-            (format!("old: {ONE}"), "line 5 belongs to a certificate"),
-            (ONE.replace("-----", "\u{2014}"), "line 5 belongs to a certificate"),
-            (ONE.replace(" CERT", " TRUSTED CERT"), "`openssl x509 -in a.crt -out new.crt`"),
+        let trusted = ONE.replace(" CERT", " TRUSTED CERT");
+        let (count, warnings) = read(&format!("{ONE}{trusted}")).unwrap();
+        let remedy = "`openssl x509 -in a.crt -out new.crt`";
+        assert!(count == 1 && warnings.concat().contains(remedy), "{warnings:?}");
+        assert!(read(&trusted).unwrap_err().contains(remedy));
+        for broken in [
+            format!("old: {ONE}"),
+            format!("# {ONE}"),
+            ONE.replace("-----", "\u{2014}"),
+            format!("{}{ONE}", &ONE[..34]),
+            ONE[..34].to_owned(),
+            ONE.replace("AB", "!"),
         ] {
-            let (count, warnings) = read(&format!("{ONE}{odd}")).unwrap();
-            assert!(count == 1 && warnings.concat().contains(cause), "{warnings:?}");
-        }
-        for broken in [format!("{}{ONE}", &ONE[..34]), ONE[..34].to_owned(), ONE.replace("AB", "!")]
-        {
             let error = read(&format!("{ONE}{broken}")).unwrap_err();
-            assert!(error.contains("block at line 5 is truncated or corrupt"), "{error}");
+            assert!(error.contains("truncated or corrupt"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_request_and_an_encrypted_key_do_not_hide_a_certificate() {
+        let request = ONE.replace("CERTIFICATE", "CERTIFICATE REQUEST");
+        let key = ONE.replace("CERTIFICATE", "RSA PRIVATE KEY");
+        let key = key.replace("AAAA", "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA");
+        let text = format!("{request}{key}{ONE}");
+        assert_eq!(read(&text), Ok((1, vec![])));
+        let error = PemFile { path: "a.key".into(), text: text.into() }.keys().unwrap_err();
+        assert!(error.to_string().contains("it has a passphrase"), "{error}");
     }
 }

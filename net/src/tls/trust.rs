@@ -1,10 +1,9 @@
 //! Verifies a TLS peer's certificate against the configured CA file.
 //!
 //! rustls applies the rules of the public web, which reject the certificates that common `openssl` commands create for
-//! a private network. This module leaves the decision to rustls, with three exceptions:
+//! a private network. This module leaves the decision to rustls, with two exceptions:
 //!
 //! * A certificate that is itself in the CA file is trusted, even if it is marked as a CA.
-//! * A version 1 certificate is trusted if it is signed directly by a CA in the CA file. It has no extensions to check.
 //! * A server certificate without a `subjectAltName` may name the host in its common name, if the certificate is in the
 //!   CA file or is signed directly by a CA in that file.
 //!
@@ -23,9 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{
-    CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
@@ -33,12 +30,14 @@ use rustls::{
     SignatureScheme,
 };
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::AnyRef;
 
 use super::explain::{SUPPORTED_KEYS, openssl_hint};
 use super::files::{PemFile, TlsError};
 use super::pem::CERTIFICATE;
 use super::usage::Role;
-use super::x509::{Certificate, PublicKey};
+use super::x509::Certificate;
 
 /// The trusted certificates from a CA file. This type verifies server certificates, and [`ClientVerifier`] wraps it to
 /// verify client certificates.
@@ -59,6 +58,14 @@ pub(super) struct ClientVerifier {
     standard: Arc<dyn ClientCertVerifier>,
 }
 
+/// How a peer's certificate is connected to the CA file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Link {
+    /// The certificate or its issuer is in the CA file, and has no name constraints.
+    Direct,
+    Indirect,
+}
+
 impl TrustStore {
     pub(super) fn load(
         file: &PemFile,
@@ -67,17 +74,15 @@ impl TrustStore {
     ) -> Result<Self, TlsError> {
         let (certificates, mut roots) = (file.certificates(warnings)?, RootCertStore::empty());
         for (certificate, number) in certificates.iter().zip(1..) {
-            let cause = || format!("certificate {number} in it is corrupt; copy the file again");
-            roots
-                .add(certificate.clone())
-                .map_err(|_| file.unusable_error(CERTIFICATE, &cause()))?;
+            roots.add(certificate.clone()).map_err(|_| file.undecodable_error(number))?;
         }
         let algorithms = provider.signature_verification_algorithms;
-        let is_supported = |key: PublicKey<'_>| {
-            algorithms.all.iter().any(|it| it.public_key_alg_id().as_ref() == key.algorithm)
+        let is_supported = |root: &TrustAnchor<'_>| {
+            AnyRef::from_der_partial(&root.subject_public_key_info).is_ok_and(|(algorithm, _)| {
+                algorithms.all.iter().any(|it| it.public_key_alg_id().as_ref() == algorithm.value())
+            })
         };
-        let keys = roots.roots.iter().map(|it| PublicKey::parse(&it.subject_public_key_info));
-        if let Some((_, number)) = keys.zip(1..).find(|(key, _)| !key.is_some_and(is_supported)) {
+        if let Some((_, number)) = roots.roots.iter().zip(1..).find(|(it, _)| !is_supported(it)) {
             warnings.push(format!(
                 "CA {number} in {} has a key of an unsupported type, so the certificates that it has signed are refused. \
                  {SUPPORTED_KEYS} {}",
@@ -98,19 +103,19 @@ impl TrustStore {
         role: Role,
         now: UnixTime,
         standard: impl FnOnce() -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    ) -> Result<Link, Error> {
         let certificate = parse(der)?;
+        certificate.check_version()?;
         if !self.is_listed(der) {
-            if !certificate.is_version_1 {
-                self.verify_chain(der, intermediates, role, now)
-                    .map_err(|own| own.or_else(|| standard().err()))
-                    .map_err(|cause| cause.unwrap_or(CertificateError::UnknownIssuer.into()))?;
-                return Ok(certificate.check_use(role)?);
-            }
-            self.verify_direct_issuer(&certificate, role, now)?;
+            let link = self
+                .verify_chain(der, intermediates, role, now)
+                .map_err(|own| own.or_else(|| standard().err()))
+                .map_err(|cause| cause.unwrap_or(CertificateError::UnknownIssuer.into()))?;
+            certificate.check_use(role)?;
+            return Ok(link);
         }
         let at = |secs| UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
-        let validity = certificate.validity;
+        let validity = certificate.validity();
         let (not_before, not_after) = (at(validity.not_before_secs), at(validity.not_after_secs));
         if now < not_before {
             return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
@@ -118,7 +123,8 @@ impl TrustStore {
         if now > not_after {
             return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
         }
-        Ok(certificate.check_use(role)?)
+        certificate.check_use(role)?;
+        Ok(Link::Direct)
     }
 
     /// Searches for a certificate chain to a trusted CA, as rustls does, but rejects chains that violate a CA's
@@ -129,7 +135,7 @@ impl TrustStore {
         intermediates: &[CertificateDer<'_>],
         role: Role,
         now: UnixTime,
-    ) -> Result<(), Option<Error>> {
+    ) -> Result<Link, Option<Error>> {
         let usage = match role {
             Role::Server => KeyUsage::server_auth(),
             Role::Client => KeyUsage::client_auth(),
@@ -145,7 +151,10 @@ impl TrustStore {
         let (algorithms, roots) = (self.algorithms.all, &self.roots.roots);
         let found =
             leaf.verify_for_usage(algorithms, roots, intermediates, now, usage, None, Some(&check));
-        found.map(drop).map_err(|_| skipped.take())
+        let path = found.map_err(|_| skipped.take())?;
+        let is_direct = path.intermediate_certificates().next().is_none()
+            && path.anchor().name_constraints.is_none();
+        Ok(if is_direct { Link::Direct } else { Link::Indirect })
     }
 
     fn check_issuers(
@@ -156,8 +165,7 @@ impl TrustStore {
     ) -> Result<(), Error> {
         let mut count = 0;
         for intermediate in path.intermediate_certificates() {
-            let der = intermediate.der();
-            let intermediate = parse(&der)?;
+            let intermediate = parse(&intermediate.der())?;
             intermediate.check_issuer(role, count)?;
             // Under RFC 5280, self-issued certificates (used for CA key rollover) do not count towards the path length
             // limit.
@@ -180,7 +188,7 @@ impl TrustStore {
         for (der, _) in same {
             let ca = parse(der)?;
             let allowed = ca.check_issuer(role, intermediate_count);
-            match (allowed, ca.validity.invalid_reason(now.as_secs())) {
+            match (allowed, ca.validity().invalid_reason(now.as_secs())) {
                 (Ok(()), None) => return Ok(()),
                 (Ok(()), Some(fault)) => outcome = Ok((ca.name_for_messages(), fault)),
                 (Err(forbidden), _) => outcome = outcome.map_err(|_| Error::from(forbidden)),
@@ -197,50 +205,6 @@ impl TrustStore {
         let mut all = self.certificates.iter().zip(&self.roots.roots);
         all.any(|(listed, root)| listed == der && root.name_constraints.is_none())
     }
-
-    /// Checks that `certificate` is signed directly by a CA in the configured CA file.
-    fn verify_direct_issuer(
-        &self,
-        certificate: &Certificate<'_>,
-        role: Role,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let mut outcome = Err(CertificateError::UnknownIssuer.into());
-        for root in &self.roots.roots {
-            if outcome.is_err()
-                && root.subject.as_ref() == certificate.issuer
-                && root.name_constraints.is_none()
-                && let Some(key) = PublicKey::parse(&root.subject_public_key_info)
-            {
-                let algorithms = self.algorithms.all.iter().copied();
-                let named = algorithms
-                    .filter(|it| it.signature_alg_id().as_ref() == certificate.signature_algorithm);
-                outcome = verify_signature(named, key, certificate.signed, certificate.signature)
-                    .and_then(|()| self.check_root(root, role, 0, now));
-            }
-        }
-        outcome
-    }
-
-    fn verify_name(
-        &self,
-        der: &CertificateDer<'_>,
-        host: &ServerName<'_>,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|it| !it.has_alt_names()) else {
-            return verify_server_name(&ParsedCertificate::try_from(der)?, host);
-        };
-        let is_direct = self.is_listed(der)
-            || self.verify_direct_issuer(&certificate, Role::Server, now).is_ok();
-        let name = certificate.common_name().filter(|_| is_direct);
-        if name.is_some_and(|name| matches_host(name, host)) {
-            return Ok(());
-        }
-        let presented = name.into_iter().map(|name| name.escape_debug().to_string()).collect();
-        Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented }
-            .into())
-    }
 }
 
 impl ServerCertVerifier for TrustStore {
@@ -252,7 +216,7 @@ impl ServerCertVerifier for TrustStore {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(der, intermediates, Role::Server, now, || {
+        let link = self.verify(der, intermediates, Role::Server, now, || {
             let (parsed, algorithms) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
@@ -262,7 +226,7 @@ impl ServerCertVerifier for TrustStore {
                 algorithms,
             )
         })?;
-        self.verify_name(der, host, now).map(|()| ServerCertVerified::assertion())
+        verify_name(der, host, link).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -271,13 +235,7 @@ impl ServerCertVerifier for TrustStore {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|it| it.is_version_1) else {
-            return crypto::verify_tls12_signature(message, der, signed, &self.algorithms);
-        };
-        let named = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let named = named.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        verify_signature(named, certificate.key, message, signed.signature())?;
-        Ok(HandshakeSignatureValid::assertion())
+        crypto::verify_tls12_signature(message, der, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -286,11 +244,7 @@ impl ServerCertVerifier for TrustStore {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|it| it.is_version_1) else {
-            return crypto::verify_tls13_signature(message, der, signed, &self.algorithms);
-        };
-        let key = certificate.key_info.into();
-        crypto::verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+        crypto::verify_tls13_signature(message, der, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -351,25 +305,21 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-fn parse(der: &[u8]) -> Result<Certificate<'_>, Error> {
+fn parse(der: &[u8]) -> Result<Certificate, Error> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
 }
 
-/// Verifies a signature with the first algorithm in `algorithms` that matches the type of `key`.
-fn verify_signature(
-    mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
-    key: PublicKey<'_>,
-    message: &[u8],
-    signature: &[u8],
-) -> Result<(), Error> {
-    let unsupported = || CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
-        signature_algorithm_id: Vec::new(),
-        public_key_algorithm_id: key.algorithm.to_vec(),
-    };
-    let algorithm = algorithms.find(|it| it.public_key_alg_id().as_ref() == key.algorithm);
-    let verified =
-        algorithm.ok_or_else(unsupported)?.verify_signature(key.bytes, message, signature);
-    verified.map_err(|_| CertificateError::BadSignature.into())
+fn verify_name(der: &CertificateDer<'_>, host: &ServerName<'_>, link: Link) -> Result<(), Error> {
+    let certificate = parse(der)?;
+    if certificate.has_alt_names() {
+        return verify_server_name(&ParsedCertificate::try_from(der)?, host);
+    }
+    let name = certificate.common_name().filter(|_| link == Link::Direct);
+    if name.is_some_and(|name| matches_host(name, host)) {
+        return Ok(());
+    }
+    let presented = name.into_iter().map(|name| name.escape_debug().to_string()).collect();
+    Err(CertificateError::NotValidForNameContext { expected: host.to_owned(), presented }.into())
 }
 
 /// Returns whether a certificate's common name matches `host`. The name `localhost` also matches loopback addresses.

@@ -7,20 +7,28 @@
 use std::sync::Arc;
 
 use rustls::{CertificateError, Error, OtherError};
+use x509_cert::der::DecodeOwned;
+use x509_cert::der::oid::db::rfc5280 as oids;
+use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage};
 
+use super::explain::openssl_hint;
 use super::x509::Certificate;
 
-/// Bits in the first byte of `keyUsage`.
-const DIGITAL_SIGNATURE: u8 = 0x80;
-const KEY_ENCIPHERMENT: u8 = 0x20;
-const KEY_AGREEMENT: u8 = 0x08;
-const KEY_CERT_SIGN: u8 = 0x04;
-
-/// The object identifiers of `serverAuth` (1.3.6.1.5.5.7.3.1), `clientAuth` (1.3.6.1.5.5.7.3.2) and
-/// `anyExtendedKeyUsage` (2.5.29.37.0).
-const SERVER_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
-const CLIENT_AUTH: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
-const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
+/// The extensions that may be critical. This module or rustls checks the first five. Those for revocation lists and
+/// policies are ignored.
+const KNOWN_EXTENSIONS: [ObjectIdentifier; 10] = [
+    oids::ID_CE_KEY_USAGE,
+    oids::ID_CE_SUBJECT_ALT_NAME,
+    oids::ID_CE_BASIC_CONSTRAINTS,
+    oids::ID_CE_EXT_KEY_USAGE,
+    oids::ID_CE_NAME_CONSTRAINTS,
+    oids::ID_CE_CRL_DISTRIBUTION_POINTS,
+    oids::ID_CE_CERTIFICATE_POLICIES,
+    oids::ID_CE_POLICY_MAPPINGS,
+    oids::ID_CE_POLICY_CONSTRAINTS,
+    oids::ID_CE_INHIBIT_ANY_POLICY,
+];
 
 /// The side of the connection that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,16 +66,29 @@ enum Cause {
     Purpose(&'static str),
     #[error("has a critical extension that is not supported. Issue one without it")]
     UnknownCritical,
+    #[error("has a malformed or repeated extension, or a pathlen above 255. Issue a new one")]
+    Malformed,
+    #[error(
+        "is of X.509 version 1, which is not supported. Issue one with extensions. {}",
+        openssl_hint("localhost")
+    )]
+    Version1,
 }
 
-impl Certificate<'_> {
+impl Certificate {
+    /// Checks that rustls can verify a handshake with this certificate.
+    pub(super) fn check_version(&self) -> Result<(), UsageError> {
+        self.require(!self.is_version_1(), Cause::Version1)
+    }
+
     /// Checks that this certificate's key usage extensions permit TLS authentication as `role`.
     pub(super) fn check_use(&self, role: Role) -> Result<(), UsageError> {
-        let usages = match role {
-            Role::Server => DIGITAL_SIGNATURE | KEY_AGREEMENT | KEY_ENCIPHERMENT,
-            Role::Client => DIGITAL_SIGNATURE | KEY_AGREEMENT,
+        let can_sign = |usage: KeyUsage| {
+            usage.digital_signature()
+                || usage.key_agreement()
+                || (role == Role::Server && usage.key_encipherment())
         };
-        self.require(self.key_usage().is_none_or(|bits| bits & usages != 0), Cause::NoSignature)?;
+        self.require(self.extension()?.is_none_or(can_sign), Cause::NoSignature)?;
         self.check_purpose(role)
     }
 
@@ -78,30 +99,45 @@ impl Certificate<'_> {
         role: Role,
         intermediate_count: usize,
     ) -> Result<(), UsageError> {
-        let (constraints, key_usage) = (self.basic_constraints(), self.key_usage());
+        let constraints = self.extension::<BasicConstraints>()?;
+        let key_usage = self.extension::<KeyUsage>()?;
         // Legacy root CAs lack `basicConstraints`. Without that extension, treat a certificate as a CA if it is a
         // self-issued version 1 certificate or has `keyUsage`.
-        let is_old_root = (self.is_version_1 && self.is_self_issued()) || key_usage.is_some();
-        self.require(constraints.map_or(is_old_root, |it| it.is_ca), Cause::NotCa)?;
-        self.require(key_usage.is_none_or(|bits| bits & KEY_CERT_SIGN != 0), Cause::NoCertSign)?;
-        let max = constraints.and_then(|it| it.max_intermediates);
+        let is_old_root = (self.is_version_1() && self.is_self_issued()) || key_usage.is_some();
+        self.require(constraints.as_ref().map_or(is_old_root, |it| it.ca), Cause::NotCa)?;
+        self.require(key_usage.is_none_or(|it| it.key_cert_sign()), Cause::NoCertSign)?;
+        let max = constraints.and_then(|it| it.path_len_constraint).map(usize::from);
         self.require(max.is_none_or(|max| intermediate_count <= max), Cause::PathTooLong)?;
         self.check_purpose(role)
     }
 
     fn check_purpose(&self, role: Role) -> Result<(), UsageError> {
         let (wanted, name) = match role {
-            Role::Server => (SERVER_AUTH, "serverAuth"),
-            Role::Client => (CLIENT_AUTH, "clientAuth"),
+            Role::Server => (oids::ID_KP_SERVER_AUTH, "serverAuth"),
+            Role::Client => (oids::ID_KP_CLIENT_AUTH, "clientAuth"),
         };
-        let is_allowed =
-            self.purposes().is_none_or(|mut all| all.any(|it| it == wanted || it == ANY_PURPOSE));
-        self.require(is_allowed, Cause::Purpose(name))?;
-        self.require(!self.has_unknown_critical_extension(), Cause::UnknownCritical)
+        let allows = |ExtendedKeyUsage(purposes)| {
+            purposes.contains(&wanted) || purposes.contains(&oids::ANY_EXTENDED_KEY_USAGE)
+        };
+        self.require(self.extension()?.is_none_or(allows), Cause::Purpose(name))?;
+        let mut critical = self.extensions().filter(|it| it.critical);
+        self.require(
+            critical.all(|it| KNOWN_EXTENSIONS.contains(&it.extn_id)),
+            Cause::UnknownCritical,
+        )
+    }
+
+    fn extension<T: DecodeOwned + AssociatedOid>(&self) -> Result<Option<T>, UsageError> {
+        let found = self.fields().get_extension().map_err(|_| self.error(Cause::Malformed))?;
+        Ok(found.map(|(_, value)| value))
     }
 
     fn require(&self, holds: bool, cause: Cause) -> Result<(), UsageError> {
-        if holds { Ok(()) } else { Err(UsageError { name: self.name_for_messages(), cause }) }
+        if holds { Ok(()) } else { Err(self.error(cause)) }
+    }
+
+    fn error(&self, cause: Cause) -> UsageError {
+        UsageError { name: self.name_for_messages(), cause }
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
-use crate::process::{Process, TestDir};
+use crate::process::{Process, SERVE, TestDir, refused};
 use crate::wire::tls::{openssl, ping};
 
 const CA: &str = "basicConstraints=critical,CA:TRUE";
 const LEAF: &str = "basicConstraints=CA:FALSE|subjectAltName=IP:127.0.0.1,DNS:localhost";
+/// A certificate without a `subjectAltName`, which names its host only in its common name.
+const UNNAMED: &str = "subjectKeyIdentifier=hash";
 /// The extension list that requests an X.509 version 1 certificate, which has no extensions.
 const VERSION_1: &str = "";
 /// A sentinel to pass in place of an extension list. It produces a self-signed CA certificate that expired in 2001.
@@ -168,12 +170,12 @@ fn certificate_chain_is_rejected_unless_every_issuer_is_a_ca() {
     let not_ca = "is not marked as a CA";
     agree_with_openssl(&[
         (&[CA, LEAF], 0, BOTH, ""),
-        (&[CA, VERSION_1], 0, BOTH, ""),
+        (&[CA, UNNAMED], 0, BOTH, ""),
         (&[VERSION_1, LEAF], 0, BOTH, ""),
         (&["keyUsage=keyCertSign", LEAF], 0, BOTH, ""),
         (&[CA, CA, LEAF], 1, BOTH, ""),
         (&[LEAF, LEAF], 0, NEITHER, not_ca),
-        (&[LEAF, VERSION_1], 0, NEITHER, not_ca),
+        (&[LEAF, UNNAMED], 0, NEITHER, not_ca),
         (&[LEAF, CA, LEAF], 0, NEITHER, not_ca),
         (&["$LEAF|keyUsage=keyCertSign", LEAF], 0, NEITHER, not_ca),
         (&["subjectAltName=DNS:ca", LEAF], 0, NEITHER, not_ca),
@@ -190,10 +192,10 @@ fn ca_key_usage_path_length_and_name_constraints_are_enforced() {
     agree_with_openssl(&[
         (&["$CA|keyUsage=critical,keyCertSign,cRLSign", LEAF], 0, BOTH, ""),
         (&[no_signing, LEAF], 0, NEITHER, "without keyCertSign"),
-        (&[no_signing, VERSION_1], 0, NEITHER, "without keyCertSign"),
+        (&[no_signing, UNNAMED], 0, NEITHER, "without keyCertSign"),
         (&[CA, no_signing, LEAF], 0, NEITHER, "without keyCertSign"),
         (&["$CA|extendedKeyUsage=serverAuth", LEAF], 0, SERVER, ""),
-        (&["$CA|extendedKeyUsage=clientAuth", VERSION_1], 0, CLIENT, "without serverAuth"),
+        (&["$CA|extendedKeyUsage=clientAuth", UNNAMED], 0, CLIENT, "without serverAuth"),
         (&["$CA,pathlen:0", LEAF], 0, BOTH, ""),
         (&["$CA,pathlen:0", CA, LEAF], 0, NEITHER, "pathlen"),
         (&["$CA,pathlen:1", CA, LEAF], 0, BOTH, ""),
@@ -209,7 +211,7 @@ fn directly_trusted_certificate_is_accepted_only_for_its_declared_key_usages() {
     agree_with_openssl(&[
         (&[CA], 0, BOTH, ""),
         (&[LEAF], 0, BOTH, ""),
-        (&[VERSION_1], 0, BOTH, ""),
+        (&[UNNAMED], 0, BOTH, ""),
         (&[CA, LEAF], 1, BOTH, ""),
         (&["$LEAF|extendedKeyUsage=serverAuth"], 0, SERVER, ""),
         (&["$CA|extendedKeyUsage=clientAuth"], 0, CLIENT, "without serverAuth"),
@@ -217,6 +219,35 @@ fn directly_trusted_certificate_is_accepted_only_for_its_declared_key_usages() {
         (&[CA, "$LEAF|keyUsage=keyEncipherment"], 0, SERVER, ""),
         (&[EXPIRED], 0, NEITHER, "expired at 2001"),
     ]);
+}
+
+#[test]
+fn a_common_name_counts_only_directly_below_a_ca_without_name_constraints() {
+    for extensions in
+        [&[CA, CA, UNNAMED][..], &["$CA|nameConstraints=permitted;DNS:db.test", UNNAMED]]
+    {
+        let error = Chain::new(extensions, 0).present_as_server().unwrap_err();
+        assert!(error.contains("has no subjectAltName"), "{error}");
+    }
+}
+
+#[test]
+fn a_version_1_certificate_is_refused_with_a_remedy() {
+    let chain = Chain::new(&[CA, VERSION_1], 0);
+    if !chain.is_as_requested() {
+        return;
+    }
+    let cause = "is of X.509 version 1, which is not supported. Issue one with extensions";
+    chain.dir.write("sierra.toml", "[tls]\ncertificate_file = '1.crt'\nkey_file = '1.key'");
+    let (_, line) = refused(&chain.dir, &SERVE, &[]);
+    assert!(line.contains("1.crt") && line.contains(cause), "{line}");
+
+    let mut server =
+        chain.start("certificate_file = '0.crt'\nkey_file = '0.key'\nclient_ca_file = '0.crt'");
+    let error = ping(&chain.dir, &server, "--cacert 0.crt --cert 1.crt --key 1.key").unwrap_err();
+    assert!(error.contains(cause), "{error}");
+    chain.run_openssl(&format!("s_client -connect {} -cert 1.crt -key 1.key", server.addr));
+    server.read_log_until(cause);
 }
 
 #[test]

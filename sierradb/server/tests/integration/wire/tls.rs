@@ -247,18 +247,18 @@ fn follow_advice(dir: &Path, message: &str) {
 }
 
 #[test]
-fn certificates_without_extensions_work_if_the_ca_has_signed_them() {
+fn certificates_without_alternative_names_work_if_the_ca_has_signed_them() {
     let dir = &TestDir::new();
-    // OpenSSL before 3.2 issues `server.crt` and `forged.crt` as X.509 version 1 certificates, which have no
-    // extensions. Their two CAs have the same name, so only the signature identifies the issuer.
+    // The two CAs have the same name, so only the signature identifies the issuer.
+    dir.write("leaf", "basicConstraints=CA:FALSE");
     openssl(
         dir,
         &[
             "NEW -x509 -subj /CN=ca -keyout ca.key -out ca.crt",
             "NEW -x509 -subj /CN=ca -keyout false.key -out false.crt",
             "NEW -subj /CN=localhost -keyout server.key -out server.csr",
-            "x509 -req -in server.csr -CA ca.crt -CAkey ca.key -set_serial 1 -out server.crt",
-            "x509 -req -in server.csr -CA false.crt -CAkey false.key -set_serial 1 -out forged.crt",
+            "x509 -req -in server.csr -CA ca.crt -CAkey ca.key -set_serial 1 -extfile leaf -out server.crt",
+            "x509 -req -in server.csr -CA false.crt -CAkey false.key -set_serial 1 -extfile leaf -out forged.crt",
         ],
     );
     let server = start(dir, "client_ca_file = 'ca.crt'");
