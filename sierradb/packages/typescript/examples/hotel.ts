@@ -1,7 +1,7 @@
 // A hotel whose events change: an upgrade, repeatable ids, a read model in SQLite and an erasure.
 // It runs against a throw-away server.
 
-import sqlite from "node-sqlite3-wasm";
+import { DatabaseSync } from "node:sqlite";
 import { connect, type EventOf, type Model } from "sierradb";
 import { startServer } from "sierradb/testing";
 import { z } from "zod";
@@ -33,37 +33,38 @@ const first = await book("b", 8);
 const receipt = await book("b", 8);
 console.log(`${Object.keys({ ...first.versions, ...receipt.versions }).length} booking`);
 
-const db = new sqlite.Database(":memory:");
+const db = new DatabaseSync(":memory:");
 db.exec(`
   CREATE TABLE bookings (event_id TEXT, stream TEXT, room INTEGER);
   CREATE TABLE mark AS SELECT '' AS value;
 `);
 const view = store.projection({
   anyOf: [{ type: "BookingPlaced" }, { prefix: "sierradb.erased." }],
-  position: () => db.get("SELECT value FROM mark")!.value as string,
+  position: () => db.prepare("SELECT value FROM mark").get()!.value as string,
 });
 const worker = view.start((events, old, next) => {
   db.exec("BEGIN");
   try {
-    if (!db.run("UPDATE mark SET value = ? WHERE value = ?", [next, old]).changes) return;
+    if (!db.prepare("UPDATE mark SET value = ? WHERE value = ?").run(next, old).changes) return;
     for (const it of events) {
       if (it.type === "BookingPlaced" && !it.isErased) {
-        db.run("INSERT INTO bookings VALUES (?, ?, ?)", [it.id, it.stream, it.data.room]);
+        db.prepare("INSERT INTO bookings VALUES (?, ?, ?)").run(it.id, it.stream, it.data.room);
       }
-      for (const id of it.erasedIds) db.run("DELETE FROM bookings WHERE event_id = ?", [id]);
+      for (const id of it.erasedIds) db.prepare("DELETE FROM bookings WHERE event_id = ?").run(id);
     }
     db.exec("COMMIT");
   } finally {
-    if (db.inTransaction) db.exec("ROLLBACK");
+    if (db.isTransaction) db.exec("ROLLBACK");
   }
 });
 await view.wait(receipt);
 
-for (const { stream, room } of db.all("SELECT * FROM bookings ORDER BY room")) console.log(`${stream} ${room}`);
+const bookings = db.prepare("SELECT * FROM bookings ORDER BY room");
+for (const { stream, room } of bookings.all()) console.log(`${stream} ${room}`);
 
 await store.erase("booking-old");
 await view.wait("latest");
-console.log(`${db.all("SELECT * FROM bookings").length} left`);
+console.log(`${bookings.all().length} left`);
 await worker.stop();
 db.close();
 
