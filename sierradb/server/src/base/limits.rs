@@ -238,12 +238,6 @@ pub const LIST_SCANNED_BYTES: usize = 256 << 20;
 /// Bytes that `import` reads at a time.
 pub const IMPORT_READ_BYTES: usize = 1 << 20;
 
-/// The bytes of a compressed file that are decompressed at a time. The output is at most about 1,000 times as large.
-pub const DECOMPRESS_INPUT_BYTES: usize = 4 << 10;
-
-/// The size of the reusable output buffer for zstd decompression.
-pub const DECOMPRESS_OUTPUT_BYTES: usize = 128 << 10;
-
 /// The maximum size of a JSON object or a transaction in `import`. It fits 16 MiB of event data even if every byte is
 /// escaped.
 pub const IMPORT_MAX_BYTES: usize = 256 << 20;

@@ -2,14 +2,15 @@
 //!
 //! The format is detected from the first bytes, not from the file name. Input is processed in pieces, so that highly
 //! compressed files need little memory.
+//!
+//! `niffler` would not recognize the files of `pzstd`, and `encoding_rs_io` would replace invalid UTF-16 without an error.
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use bytes::BytesMut;
 use flate2::write::MultiGzDecoder;
-use zstd::stream::raw::{DParameter, Decoder as ZstdDecoder, InBuffer, Operation, OutBuffer};
-
-use crate::base::limits::{DECOMPRESS_INPUT_BYTES, DECOMPRESS_OUTPUT_BYTES};
+use zstd::stream::raw::{DParameter, Decoder as ZstdDecoder};
+use zstd::stream::zio::Writer as ZstdWriter;
 
 /// The length of the longest magic number that identifies a file format.
 const MAGIC_BYTES: usize = 6;
@@ -27,27 +28,34 @@ const UNSUPPORTED_FORMATS: [(&str, &[u8]); 4] = [
 pub(super) struct InputDecoder {
     /// Buffers the first bytes until there are enough to detect the format.
     head: Vec<u8>,
-    compression: Compression,
-    encoding: Encoding,
+    decompressor: Option<Decompressor>,
 }
 
-enum Compression {
-    Unknown,
-    None,
-    Gzip(Box<MultiGzDecoder<Vec<u8>>>),
-    Zstd { decoder: Box<ZstdDecoder<'static>>, is_between_frames: bool },
+enum Decompressor {
+    None(TextDecoder),
+    Gzip(Box<MultiGzDecoder<TextDecoder>>),
+    Zstd(Box<ZstdWriter<TextDecoder, ZstdDecoder<'static>>>),
 }
 
+/// Appends what is written to it to `text`, as UTF-8.
+#[derive(Default)]
+struct TextDecoder {
+    encoding: Option<Encoding>,
+    /// The bytes of an incomplete character.
+    rest: Vec<u8>,
+    text: BytesMut,
+}
+
+#[derive(Clone, Copy)]
 enum Encoding {
-    Unknown(Vec<u8>),
     Utf8,
-    Utf16 { unit: fn([u8; 2]) -> u16, rest: Vec<u8> },
+    Utf16Le,
+    Utf16Be,
 }
 
 impl InputDecoder {
     pub(super) fn new() -> Self {
-        let encoding = Encoding::Unknown(Vec::new());
-        Self { head: Vec::new(), compression: Compression::Unknown, encoding }
+        Self { head: Vec::new(), decompressor: None }
     }
 
     /// Decodes `bytes` and appends the result to `text`. An empty slice marks the end of the input.
@@ -56,151 +64,137 @@ impl InputDecoder {
     /// Fails if the input is corrupt, truncated or in an unsupported format.
     pub(super) fn push(&mut self, bytes: &[u8], text: &mut BytesMut) -> Result<(), String> {
         let is_end = bytes.is_empty();
-        if matches!(self.compression, Compression::Unknown) {
-            self.head.extend_from_slice(bytes);
-            if self.head.len() < MAGIC_BYTES && !is_end {
-                return Ok(());
-            }
-            self.compression = Compression::detect(&self.head)?;
-            let head = std::mem::take(&mut self.head);
-            self.decompress(&head, text)?;
-        } else {
-            self.decompress(bytes, text)?;
+        if let Some(decompressor) = &mut self.decompressor {
+            return decompressor.push(bytes, is_end, text);
         }
-        if is_end { self.finish(text) } else { Ok(()) }
-    }
-
-    fn decompress(&mut self, bytes: &[u8], text: &mut BytesMut) -> Result<(), String> {
-        let encoding = &mut self.encoding;
-        match &mut self.compression {
-            Compression::Unknown | Compression::None => encoding.decode(bytes, text),
-            Compression::Gzip(decoder) => {
-                for piece in bytes.chunks(DECOMPRESS_INPUT_BYTES) {
-                    decoder
-                        .write_all(piece)
-                        .map_err(|error| corrupt_file_message("gzip", &error))?;
-                    encoding.decode(decoder.get_ref(), text)?;
-                    decoder.get_mut().clear();
-                }
-                Ok(())
-            }
-            Compression::Zstd { decoder, is_between_frames } => {
-                let mut room = vec![0; DECOMPRESS_OUTPUT_BYTES];
-                let mut input = InBuffer::around(bytes);
-                let mut is_full = false;
-                while input.pos() < bytes.len() || is_full {
-                    let mut output = OutBuffer::around(&mut room);
-                    let hint = decoder.run(&mut input, &mut output);
-                    let hint = hint.map_err(|error| corrupt_file_message("zstd", &error))?;
-                    *is_between_frames = hint == 0;
-                    is_full = output.pos() == output.capacity() && hint != 0;
-                    encoding.decode(output.as_slice(), text)?;
-                }
-                Ok(())
-            }
+        self.head.extend_from_slice(bytes);
+        if self.head.len() < MAGIC_BYTES && !is_end {
+            return Ok(());
         }
-    }
-
-    fn finish(&mut self, text: &mut BytesMut) -> Result<(), String> {
-        match &mut self.compression {
-            Compression::Gzip(decoder) => {
-                decoder.try_finish().map_err(|error| corrupt_file_message("gzip", &error))?;
-                self.encoding.decode(decoder.get_ref(), text)?;
-            }
-            Compression::Zstd { is_between_frames: false, .. } => {
-                return Err("the zstd file is truncated".to_owned());
-            }
-            Compression::Unknown | Compression::None | Compression::Zstd { .. } => {}
-        }
-        self.encoding.finish(text)
+        self.decompressor.insert(Decompressor::detect(&self.head)?).push(&self.head, is_end, text)
     }
 }
 
-fn corrupt_file_message(what: &str, error: &std::io::Error) -> String {
-    format!("the {what} file is corrupt or truncated: {error}")
-}
-
-impl Compression {
+impl Decompressor {
     fn detect(head: &[u8]) -> Result<Self, String> {
         if let Some((what, _)) = UNSUPPORTED_FORMATS.iter().find(|(_, mark)| head.starts_with(mark))
         {
             return Err(format!("the file is {what}: decompress it first"));
         }
-        if head.starts_with(&[0x1F, 0x8B]) {
-            return Ok(Self::Gzip(Box::new(MultiGzDecoder::new(Vec::new()))));
+        let output = TextDecoder::default();
+        Ok(match head {
+            [0x1F, 0x8B, ..] => Self::Gzip(Box::new(MultiGzDecoder::new(output))),
+            // The second magic number is that of a skippable frame, with which `pzstd` begins its files.
+            [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..] => {
+                let mut decoder = ZstdDecoder::new().map_err(|error| error.to_string())?;
+                let window = DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX);
+                decoder.set_parameter(window).map_err(|error| error.to_string())?;
+                Self::Zstd(Box::new(ZstdWriter::new(output, decoder)))
+            }
+            _ => Self::None(output),
+        })
+    }
+
+    fn push(&mut self, bytes: &[u8], is_end: bool, text: &mut BytesMut) -> Result<(), String> {
+        self.output().text = std::mem::take(text);
+        let written = self.write(bytes, is_end);
+        *text = std::mem::take(&mut self.output().text);
+        written.map_err(|error| match self {
+            Self::None(_) => error.to_string(),
+            Self::Gzip(_) => format!("the gzip file is corrupt or truncated: {error}"),
+            Self::Zstd(_) => format!("the zstd file is corrupt or truncated: {error}"),
+        })
+    }
+
+    fn write(&mut self, bytes: &[u8], is_end: bool) -> io::Result<()> {
+        match self {
+            Self::None(output) => output.write_all(bytes)?,
+            Self::Gzip(decoder) => decoder.write_all(bytes)?,
+            Self::Zstd(decoder) => decoder.write_all(bytes)?,
         }
-        // The second magic number is that of a skippable frame, with which `pzstd` begins its files.
-        if matches!(head, [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..]) {
-            let mut decoder = ZstdDecoder::new().map_err(|error| error.to_string())?;
-            let window = DParameter::WindowLogMax(ZSTD_WINDOW_LOG_MAX);
-            decoder.set_parameter(window).map_err(|error| error.to_string())?;
-            return Ok(Self::Zstd { decoder: Box::new(decoder), is_between_frames: true });
+        match self {
+            _ if !is_end => return Ok(()),
+            Self::None(_) => {}
+            Self::Gzip(decoder) => decoder.try_finish()?,
+            Self::Zstd(decoder) => decoder.finish()?,
         }
-        Ok(Self::None)
+        self.output().finish()
+    }
+
+    fn output(&mut self) -> &mut TextDecoder {
+        match self {
+            Self::None(output) => output,
+            Self::Gzip(decoder) => decoder.get_mut(),
+            Self::Zstd(decoder) => decoder.writer_mut(),
+        }
+    }
+}
+
+impl TextDecoder {
+    fn finish(&mut self) -> io::Result<()> {
+        if self.encoding.is_some() && !self.rest.is_empty() {
+            return Err(io::Error::other(
+                "the file is truncated in the middle of a UTF-16 character",
+            ));
+        }
+        self.text.extend_from_slice(&self.rest); // the only byte of the input, if any
+        Ok(())
+    }
+}
+
+impl Write for TextDecoder {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(Encoding::Utf8) = self.encoding {
+            self.text.extend_from_slice(bytes);
+            return Ok(bytes.len());
+        }
+        self.rest.extend_from_slice(bytes);
+        if self.encoding.is_none() {
+            self.encoding = Encoding::detect(&mut self.rest);
+        }
+        let Some(encoding) = self.encoding else { return Ok(bytes.len()) };
+        let whole = encoding.whole_characters(&self.rest);
+        let mut append = |decoded: Result<String, _>| {
+            let decoded = decoded.map_err(|_| io::Error::other("the file is not valid UTF-16"));
+            decoded.map(|it| self.text.extend_from_slice(it.as_bytes()))
+        };
+        match encoding {
+            Encoding::Utf8 => self.text.extend_from_slice(whole),
+            Encoding::Utf16Le => append(String::from_utf16le(whole))?,
+            Encoding::Utf16Be => append(String::from_utf16be(whole))?,
+        }
+        self.rest.drain(..whole.len());
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
 impl Encoding {
-    /// Detects the encoding, assuming that the input starts with an ASCII character or a byte order mark.
-    fn detect(head: &[u8]) -> Self {
-        let (unit, mark_len): (fn([u8; 2]) -> u16, _) = match head {
-            [0xFF, 0xFE, ..] => (u16::from_le_bytes, 2),
-            [0xFE, 0xFF, ..] => (u16::from_be_bytes, 2),
-            [1..=0x7F, 0, ..] => (u16::from_le_bytes, 0),
-            [0, 1..=0x7F, ..] => (u16::from_be_bytes, 0),
-            _ => return Self::Utf8,
+    /// Detects the encoding from the first two bytes, which must be an ASCII character or a byte order mark. Removes
+    /// the mark of UTF-16.
+    fn detect(head: &mut Vec<u8>) -> Option<Self> {
+        let (encoding, mark_len) = match head.first_chunk()? {
+            [0xFF, 0xFE] => (Self::Utf16Le, 2),
+            [0xFE, 0xFF] => (Self::Utf16Be, 2),
+            [1..=0x7F, 0] => (Self::Utf16Le, 0),
+            [0, 1..=0x7F] => (Self::Utf16Be, 0),
+            _ => (Self::Utf8, 0),
         };
-        Self::Utf16 { unit, rest: head.get(mark_len..).unwrap_or_default().to_vec() }
+        head.drain(..mark_len);
+        Some(encoding)
     }
 
-    fn decode(&mut self, bytes: &[u8], text: &mut BytesMut) -> Result<(), String> {
-        match self {
-            Self::Unknown(head) => {
-                head.extend_from_slice(bytes);
-                if head.len() < 2 {
-                    return Ok(());
-                }
-                let head = std::mem::take(head);
-                *self = Self::detect(&head);
-                match self {
-                    Self::Utf16 { .. } => self.decode(&[], text),
-                    _ => self.decode(&head, text),
-                }
-            }
-            Self::Utf8 => {
-                text.extend_from_slice(bytes);
-                Ok(())
-            }
-            Self::Utf16 { unit, rest } => {
-                rest.extend_from_slice(bytes);
-                let (pairs, odd) = rest.as_chunks::<2>();
-                let mut units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-                let mut left = odd.to_vec();
-                // Hold back a trailing high surrogate: its low surrogate may be in the next chunk.
-                if let Some(0xD800..=0xDBFF) = units.last() {
-                    units.pop();
-                    left = rest.split_off(rest.len() - odd.len() - 2);
-                }
-                for character in char::decode_utf16(units) {
-                    let character =
-                        character.map_err(|_| "the file is not valid UTF-16".to_owned())?;
-                    text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-                }
-                *rest = left;
-                Ok(())
-            }
+    /// Returns `bytes` without an odd byte or a high surrogate at their end, which the next bytes complete.
+    fn whole_characters(self, bytes: &[u8]) -> &[u8] {
+        match (self, bytes.as_chunks::<2>().0) {
+            (Self::Utf8, _) => bytes,
+            (Self::Utf16Le, [whole @ .., [_, 0xD8..=0xDB]])
+            | (Self::Utf16Be, [whole @ .., [0xD8..=0xDB, _]])
+            | (_, whole) => whole.as_flattened(),
         }
-    }
-
-    fn finish(&mut self, text: &mut BytesMut) -> Result<(), String> {
-        match self {
-            Self::Unknown(head) => text.extend_from_slice(head), // one byte, or none
-            Self::Utf16 { rest, .. } if !rest.is_empty() => {
-                return Err("the file is truncated in the middle of a UTF-16 character".to_owned());
-            }
-            Self::Utf8 | Self::Utf16 { .. } => {}
-        }
-        Ok(())
     }
 }
 
@@ -266,6 +260,16 @@ mod tests {
             unpack.push(&packed, &mut text).unwrap();
             unpack.push(&[], &mut text).unwrap();
             assert!(text == long, "{} of {} bytes", text.len(), long.len());
+        }
+    }
+
+    #[test]
+    fn invalid_utf_16_is_never_replaced() {
+        for surrogate in [[0, 0xD8], [0, 0xDC]] {
+            let bytes = [*b"{\0", surrogate, *b"}\0"].concat();
+            for bytes in [gzip(&bytes), zstd::encode_all(&*bytes, 0).unwrap(), bytes] {
+                assert!(unpacked(&bytes).unwrap_err().contains("not valid UTF-16"));
+            }
         }
     }
 

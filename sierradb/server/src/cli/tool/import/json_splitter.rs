@@ -1,5 +1,6 @@
 //! Splits streamed text into JSON objects: one per line, over several lines, separated by commas, or in an array. It tracks
-//! only braces and quotes; errors inside an object are reported when the object is parsed.
+//! only braces and quotes; errors inside an object are reported when the object is parsed. The `StreamDeserializer`
+//! of serde_json cannot do this job: it stops at the first error and at a comma between objects.
 
 use bytes::BytesMut;
 use serde::de::IgnoredAny;
