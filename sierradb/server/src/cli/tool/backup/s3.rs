@@ -1,5 +1,6 @@
 //! Implements [`Objects`] with the crate `object_store`, which signs and retries the requests.
 
+mod connector;
 mod errors;
 mod http;
 mod settings;

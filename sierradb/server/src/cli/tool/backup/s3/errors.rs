@@ -5,8 +5,11 @@
 //! their code, a region and fixed phrases.
 
 use std::error::Error;
+use std::fmt::Display;
 
-use hyper::HeaderMap;
+use hyper::{HeaderMap, Uri};
+use object_store::client::{HttpError, HttpErrorKind};
+use sierradb_io::ObjectError;
 
 pub(super) const NO_CODE: &str = "no S3 error code";
 pub(super) const WEB_PAGE: &str = "the server replied with a web page";
@@ -89,6 +92,19 @@ const ADVICE: &[(&[&str], &str)] = &[
 pub(super) fn advice_for_cause(cause: &str) -> &'static str {
     let found = ADVICE.iter().find(|(texts, _)| texts.iter().any(|it| cause.contains(it)));
     found.map_or("check AWS_ENDPOINT_URL and the S3 server, then run the command again", |it| it.1)
+}
+
+/// Returns an error after which the request is sent again. The contract of `Objects` allows that for all requests.
+pub(super) fn transient_error(cause: impl Display) -> HttpError {
+    HttpError::new(HttpErrorKind::Request, ObjectError(cause.to_string()))
+}
+
+pub(super) fn permanent_error(cause: impl Display) -> HttpError {
+    HttpError::new(HttpErrorKind::InvalidRequest, ObjectError(cause.to_string()))
+}
+
+pub(super) fn silence_error(uri: &Uri) -> HttpError {
+    transient_error(format_args!("no reply from {}", uri.authority().map_or("", |it| it.as_str())))
 }
 
 /// Returns the innermost cause, which has neither a URL nor a header.
