@@ -1,6 +1,6 @@
 //! The period in which clients accept a certificate.
 
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 /// The first and last second of a certificate's validity period, as Unix times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,10 +32,8 @@ impl Validity {
 
 /// Formats a Unix time as `2026-01-31T12:00:00Z`.
 pub(super) fn format_utc(secs: u64) -> String {
-    match i64::try_from(secs).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok()) {
-        Some(at) => {
-            format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
-        }
+    match i64::try_from(secs).ok().and_then(|secs| Timestamp::from_second(secs).ok()) {
+        Some(at) => at.to_string(),
         None => format!("Unix time {secs}"),
     }
 }

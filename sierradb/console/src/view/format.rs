@@ -1,7 +1,7 @@
 //! Formats numbers, times and names.
 
+use jiff::Timestamp;
 use maud::{Markup, html};
-use time::OffsetDateTime;
 
 /// The number of characters at the end of a stream id that stay visible. `.split` in the style sheet leaves room for them.
 const ID_TAIL_LEN: usize = 8;
@@ -51,12 +51,10 @@ fn scale_to_unit(value: u64, smallest: &str, units: &[(u64, &str)]) -> String {
 
 /// Formats a time in UTC, in a form that the console's input fields accept.
 pub(crate) fn time(time_ms: u64) -> Markup {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
-    else {
+    let Ok(Ok(time)) = i64::try_from(time_ms).map(Timestamp::from_millisecond) else {
         return html! { (time_ms) };
     };
-    let (hour, minute, second, milli) = time.to_hms_milli();
-    html! { time { span.muted { (time.date()) } (format!(" {hour:02}:{minute:02}:{second:02}.{milli:03}")) } }
+    html! { time { span.muted { (time.strftime("%F")) } (time.strftime(" %T%.3f")) } }
 }
 
 /// Renders user-supplied text. It keeps its spaces and marks those at its ends, and right-to-left letters do not reorder

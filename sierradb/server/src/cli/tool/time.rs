@@ -1,8 +1,10 @@
 //! Parses times in flags and imports: ISO 8601, or milliseconds since 1970. Ambiguous or partly valid input is an error.
 
+use jiff::Timestamp;
+use jiff::civil::{Date, ISOWeekDate, Time};
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::{Offset, TimeZone};
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
-use time::format_description::well_known::Iso8601;
-use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
 /// Numbers in this range are assumed to be seconds, given by mistake. As seconds they are times between 1973 and 5138,
 /// while as milliseconds they would be in the early 1970s.
@@ -41,9 +43,9 @@ fn parse_time_in(text: &str, is_utc: fn(i64) -> bool) -> Result<u64, String> {
         return reject_seconds(text.parse().map_err(|_| FORMAT_HINT)?);
     }
     let (time, has_zone) = parse_iso(&text)?;
-    let millis = time.unix_timestamp_nanos().div_euclid(1_000_000);
+    let millis = time.as_nanosecond().div_euclid(1_000_000);
     let millis = u64::try_from(millis).map_err(|_| "times before 1970 are not supported")?;
-    if !has_zone && !is_utc(time.unix_timestamp()) {
+    if !has_zone && !is_utc(time.as_second()) {
         let full = format_time(millis).replace(".000Z", "Z").replace('Z', "");
         return Err(format!(
             "{text} has no time zone, and local time is not UTC: write {full}Z for UTC or add an offset as in {full}+02:00, or set TZ=UTC"
@@ -59,11 +61,11 @@ fn parse_time_in(text: &str, is_utc: fn(i64) -> bool) -> Result<u64, String> {
 )]
 fn is_local_zone_utc(second: i64) -> bool {
     // A machine without any zone uses UTC. A `TZ` that cannot be resolved probably means another zone.
-    let Ok(zone) = jiff::tz::TimeZone::try_system() else {
+    let Ok(zone) = TimeZone::try_system() else {
         return std::env::var_os("TZ").is_none_or(|it| it.is_empty());
     };
-    let times = [second, second + 183 * 86_400].map(jiff::Timestamp::from_second);
-    times.into_iter().flatten().all(|time| zone.to_offset(time) == jiff::tz::Offset::UTC)
+    let times = [second, second + 183 * 86_400].map(Timestamp::from_second);
+    times.into_iter().flatten().all(|time| zone.to_offset(time) == Offset::UTC)
 }
 
 /// Parses a length of time such as `30d`. The unit `m` is refused, because it could mean minutes or months.
@@ -95,22 +97,19 @@ pub(super) fn parse_seconds(text: &str) -> Result<u64, String> {
 
 /// Formats a time as ISO 8601 in UTC, which [`parse_time`] accepts.
 pub(super) fn format_time(time_ms: u64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000)
-    else {
-        return time_ms.to_string();
-    };
-    let (hour, minute, second, milli) = time.to_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", time.date())
+    match i64::try_from(time_ms).map(Timestamp::from_millisecond) {
+        Ok(Ok(time)) => format!("{time:.3}"),
+        _ => time_ms.to_string(),
+    }
 }
 
-/// Parses ISO 8601, and returns whether it has a zone. The date, time and zone are parsed separately, because the date
-/// parser ignores an invalid time after the date.
-fn parse_iso(text: &str) -> Result<(OffsetDateTime, bool), String> {
-    let format = &Iso8601::DEFAULT;
+/// Parses ISO 8601, and returns whether it has a zone. The date, time and zone are parsed separately, so that an error
+/// names the invalid part.
+fn parse_iso(text: &str) -> Result<(Timestamp, bool), String> {
     let (date, clock) = text
         .split_once(['T', ' '])
         .unwrap_or_else(|| text.split_at(text.trim_end_matches('Z').len()));
-    let day = Date::parse(date, format).map_err(|_| {
+    let day = parse_date(date).ok_or_else(|| {
         let parts: Vec<_> = date.split('-').map(str::len).collect();
         let has_digits_only = date.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
         match has_digits_only && parts == [4, 2, 2] {
@@ -133,27 +132,46 @@ fn parse_iso(text: &str) -> Result<(OffsetDateTime, bool), String> {
     };
     let wrong_clock =
         || format!("'{clock}' is not a valid time of day: write it as 09:30 or 23:59:59");
-    let start = day.midnight();
-    let time = match clock {
+    let time: Time = match clock {
         "" if text.ends_with('T') && zone.is_empty() => return Err(wrong_clock()),
-        "" => start,
-        // Reject a time such as `10.30`, which ISO 8601 would read as 10.3 hours.
-        _ if clock.find(['.', ',']).is_some_and(|at| at < "103000".len()) => {
-            return Err(wrong_clock());
-        }
-        _ => PrimitiveDateTime::parse(&format!("{date}T{clock}"), format)
-            .or_else(|_| {
-                // Only the `OffsetDateTime` parser accepts leap seconds.
-                let utc = OffsetDateTime::parse(&format!("{date}T{clock}{offset}"), format);
-                utc.map(|it| PrimitiveDateTime::new(it.date(), it.time()))
-            })
-            .map_err(|_| wrong_clock())?,
+        "" => Time::midnight(),
+        _ => format!("T{clock}").parse().map_err(|_| wrong_clock())?,
     };
-    let has_zone = !zone.trim().is_empty();
-    let zone = OffsetDateTime::parse(&format!("1970-01-01T00:00{offset}"), format)
-        .or_else(|_| OffsetDateTime::parse(&format!("19700101T0000{offset}"), format))
-        .map_err(|_| format!("'{offset}' is not a valid UTC offset: write it as +02:00"))?;
-    Ok((time.assume_offset(zone.offset()), has_zone))
+    let offset = parse_offset(offset)
+        .ok_or_else(|| format!("'{offset}' is not a valid UTC offset: write it as +02:00"))?;
+    let mut at = offset
+        .to_timestamp(day.to_datetime(time))
+        .map_err(|_| format!("{date} is too far in the future"))?;
+    // jiff reads any second 60 as 59. A leap second can only end a day in UTC, and comes after all its other times.
+    if time.second() == 59 && clock.split(['.', ',']).next().is_some_and(|it| it.ends_with("60")) {
+        let last = Timestamp::new(at.as_second(), 999_999_999).ok();
+        at = last.filter(|it| it.as_second() % 86_400 == 86_399).ok_or_else(wrong_clock)?;
+    }
+    Ok((at, !zone.trim().is_empty()))
+}
+
+/// Parses a calendar date, a week date or an ordinal date.
+fn parse_date(text: &str) -> Option<Date> {
+    // jiff would ignore the name of a zone in brackets.
+    if text.contains('[') {
+        return None;
+    }
+    let week_date = |_| text.parse::<ISOWeekDate>().map(Date::from);
+    let ordinal = || match text.split_once('-') {
+        Some((year, day)) if (year.len(), day.len()) == (4, 3) => {
+            Date::strptime("%Y-%j", text).ok()
+        }
+        _ => None,
+    };
+    text.parse().or_else(week_date).ok().or_else(ordinal)
+}
+
+fn parse_offset(text: &str) -> Option<Offset> {
+    if text == "Z" {
+        return Some(Offset::UTC);
+    }
+    let offset = Pieces::parse(&format!("1970-01-01T00{text}")).ok()?.to_numeric_offset();
+    offset.filter(|it| it.seconds().abs() < 86_400)
 }
 
 /// If `digits` could be a date without separators, from `YYYY` to `YYYYMMDDhhmmss`, returns that date in ISO 8601 with
@@ -240,6 +258,7 @@ mod tests {
             "2024-10-18 10:30:00 +0000 UTC",
             "2024-10-18T10:30:00,000000000+00:00",
             "2024-W42-5T10:30Z",
+            "2024-292T1030Z",
         ] {
             assert_eq!(parse_time(text), Ok(1_729_247_400_000), "{text}");
         }
@@ -262,6 +281,8 @@ mod tests {
             ("2024-10-18 10:61", "'10:61' is not a valid time of day"),
             ("2024-10-18 10.30", "'10.30' is not a valid time of day"),
             ("2024-10-18 10:30.15", "'10:30.15' is not a valid time of day"),
+            ("2024-10-18 10:30:60", "'10:30:60' is not a valid time of day"),
+            ("2024-10-18[Asia/Seoul]", "expected a time"),
             ("2024-10-18T", "is not a valid time of day"),
             ("2024-10-18 10:30 pm", "'PM' is not a supported time zone"),
             ("2024-10-18 10:30 CEST", "'CEST' is not a supported time zone"),
