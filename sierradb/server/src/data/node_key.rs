@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use ed25519_compact::{KeyPair, Seed};
+use ed25519_dalek::SigningKey;
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 
 const FILE: &str = "node.key";
@@ -16,8 +16,6 @@ const SECRET_LEN: usize = 32;
 /// The bytes before the public key in a peer id: the header of a 36-byte identity multihash, then the protobuf header
 /// of a 32-byte ed25519 key.
 const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
-
-const BASE58: &[u8; 58] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IdentityError {
@@ -69,43 +67,16 @@ async fn create(io: &Io, dir: &Path) -> Result<[u8; SECRET_LEN], IdentityError> 
 }
 
 fn derive_peer_id(secret: [u8; SECRET_LEN]) -> Result<String, IdentityError> {
-    let keys = KeyPair::try_from_seed(Seed::new(secret));
-    let public = keys.map_err(|_| IdentityError::Zeros { file: FILE })?.pk;
-    let mut bytes = PEER_ID_PREFIX.to_vec();
-    bytes.extend_from_slice(public.as_ref());
-    Ok(base58(&bytes))
-}
-
-/// Bitcoin's base58: the bytes as one big number, most significant digit first; each leading zero byte is a `1`.
-fn base58(bytes: &[u8]) -> String {
-    let mut digits: Vec<u8> = Vec::new();
-    for &byte in bytes {
-        let mut carry = u32::from(byte);
-        for digit in &mut digits {
-            carry += u32::from(*digit) << 8;
-            *digit = u8::try_from(carry % 58).unwrap_or(0);
-            carry /= 58;
-        }
-        while carry > 0 {
-            digits.push(u8::try_from(carry % 58).unwrap_or(0));
-            carry /= 58;
-        }
+    if secret == [0; SECRET_LEN] {
+        return Err(IdentityError::Zeros { file: FILE });
     }
-    let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
-    let digits = std::iter::repeat_n(0, zeros).chain(digits.into_iter().rev());
-    let letters = digits.filter_map(|digit| BASE58.get(usize::from(digit)));
-    letters.map(|byte| char::from(*byte)).collect()
+    let public = SigningKey::from_bytes(&secret).verifying_key();
+    Ok(bs58::encode([PEER_ID_PREFIX.as_slice(), public.as_bytes()].concat()).into_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn base58_agrees_with_known_vectors() {
-        assert_eq!(base58(b"Hello World!"), "2NEpo7TZRRrLZSi2U");
-        assert_eq!(base58(&[0, 0, 0x28, 0x7f, 0xb4, 0xcd]), "11233QC4");
-    }
 
     #[test]
     fn peer_ids_have_a_fixed_length_and_prefix() {
@@ -118,15 +89,17 @@ mod tests {
     }
 
     #[test]
-    fn public_key_matches_the_rfc_8032_test_vector() {
+    fn the_peer_id_has_the_public_key_of_the_rfc_8032_test_vector() {
         // RFC 8032, section 7.1, test 1.
         let secret = [
             0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a, 0xf4, 0x92, 0xec,
             0x2c, 0xc4, 0x44, 0x49, 0xc5, 0x69, 0x7b, 0x32, 0x69, 0x19, 0x70, 0x3b, 0xac, 0x03,
             0x1c, 0xae, 0x7f, 0x60,
         ];
-        let public = KeyPair::from_seed(Seed::new(secret)).pk;
-        assert_eq!(public.as_ref()[..4], [0xd7, 0x5a, 0x98, 0x01]);
+        assert_eq!(
+            derive_peer_id(secret).unwrap(),
+            "12D3KooWQK1wnefoLrcVHbbnf5tLzbopUd3K3bFAoJpA7YJgL5pV"
+        );
     }
 
     #[test]
