@@ -30,11 +30,11 @@ use sierradb_protocol::reply::{EventBatch, PulledEvents};
 use tokio::runtime::{Builder, Runtime};
 use uuid::Uuid;
 
-use crate::client::ClientOptions;
-use crate::commands::SierraAsyncClientExt;
-use crate::error::ClientError;
-use crate::request::ScanStart;
-use crate::subscription::{SierraMessage, Subscription};
+use crate::low_level::client::ClientOptions;
+use crate::low_level::commands::SierraAsyncClientExt;
+use crate::base::error::ClientError;
+use crate::low_level::escan::ScanStart;
+use crate::low_level::subscription::{SierraMessage, Subscription};
 
 pub use filtered::Events;
 pub use store::{Admin, Group, Projection, Reader, Store, Transaction, Worker};

@@ -56,41 +56,17 @@
     reason = "`store::handler` has a task-local, and clippy accepts this exception only for the crate"
 )]
 
-mod any_command;
+mod base;
 pub mod blocking;
-mod client;
-mod commands;
 mod connection;
-mod convert;
-mod database_identity;
-mod dial;
-mod error;
-mod group;
-pub mod limits;
-mod load;
 pub mod low_level;
-mod operate;
-mod options;
-mod positions;
-mod push_routes;
-mod query;
-mod read;
-mod request;
-mod retry;
-mod snapshot;
 pub mod store;
-mod subscription;
-mod system;
 pub mod testing;
-#[cfg(feature = "tls")]
-mod tls;
-mod worker;
-mod write;
 
 #[doc(inline)]
 pub use store::Store;
 #[doc(hidden)]
 pub use {
-    dial::{Dial, Transport},
+    connection::dial::{Dial, Transport},
     low_level::*,
 };

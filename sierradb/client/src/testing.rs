@@ -12,7 +12,7 @@ use std::{env, fmt, fs, io};
 
 use sierradb_protocol::KeyRule;
 
-use crate::system::{Stopwatch, random_name};
+use crate::base::system::{Stopwatch, random_name};
 
 /// A server that is not ready after this time is killed.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -126,7 +126,7 @@ const EDITS: &[Edit] = &[
     Edit {
         bug: NO_DATABASE_ID,
         package: Package::Rust,
-        file: "sierradb/client/src/database_identity.rs",
+        file: "sierradb/client/src/connection/identity.rs",
         old: "if expected == found",
         new: "if !expected.is_nil()",
     },

@@ -5,7 +5,7 @@ use sierradb_protocol::command::EPSub;
 use sierradb_protocol::reply::TaggedEvent;
 
 use super::{Messages, SierraClient};
-use crate::error::ClientError;
+use crate::base::error::ClientError;
 
 /// A blocking iterator over the events of a subscription, with their tags. It waits for new events, and ends only after
 /// it has returned an error.

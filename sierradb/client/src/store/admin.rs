@@ -11,8 +11,8 @@ use uuid::Uuid;
 use super::erase;
 use super::error::Error;
 use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
-use crate::convert;
-use crate::retry::blocking_time;
+use crate::connection::convert;
+use crate::low_level::retry::blocking_time;
 
 /// The commands for erasure, retention and the cluster, which need the permission `@admin`.
 ///

@@ -3,7 +3,7 @@
 use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{CurrentVersion, ErrorCode, ExpectedVersion};
 
-use crate::error::ClientError;
+use crate::base::error::ClientError;
 
 /// Continues the server's refusal of a write whose streams have different keys.
 const KEY_RULE_ADVICE: &str = ". Choose single if one write must span streams and one leader is enough, and otherwise the default. The rule is permanent: see sierradb/docs/guide/keys.md";
@@ -83,25 +83,25 @@ impl Error {
         }
     }
 
-    pub(super) fn invalid(message: impl Into<String>) -> Self {
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::Invalid { message: message.into(), code: None }
     }
 
-    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Self::Unavailable { message: message.into(), code: None }
     }
 
-    pub(super) fn closed() -> Self {
+    pub(crate) fn closed() -> Self {
         Self::Closed { message: "the store is closed".into() }
     }
 
     /// Ends a `wait` that got no answer. [`Self::waiting_for`] completes it.
-    pub(super) fn silent_wait() -> Self {
+    pub(crate) fn silent_wait() -> Self {
         Self::WaitTimeout { message: String::new(), stream: String::new() }
     }
 
     /// Says what a [`Self::silent_wait`] was waiting for, and returns other errors unchanged.
-    pub(super) fn waiting_for(self, stream: &str, message: impl FnOnce() -> String) -> Self {
+    pub(crate) fn waiting_for(self, stream: &str, message: impl FnOnce() -> String) -> Self {
         match self {
             Self::WaitTimeout { message: old, .. } if old.is_empty() => {
                 Self::WaitTimeout { message: message(), stream: stream.to_owned() }
@@ -110,7 +110,7 @@ impl Error {
         }
     }
 
-    pub(super) fn wrong_version(
+    pub(crate) fn wrong_version(
         message: String,
         stream: &str,
         expected: ExpectedVersion,
@@ -120,7 +120,7 @@ impl Error {
         Self::Conflict { message, stream, expected, actual, sequence: None, already_exists: false }
     }
 
-    pub(super) fn failed_condition(message: String, sequence: Option<u64>) -> Self {
+    pub(crate) fn failed_condition(message: String, sequence: Option<u64>) -> Self {
         Self::Conflict {
             message,
             stream: None,
@@ -132,7 +132,7 @@ impl Error {
     }
 
     /// Replaces the server's message, which quotes the filter. Its tags can be personal data.
-    pub(super) fn already_exists(sequence: Option<u64>) -> Self {
+    pub(crate) fn already_exists(sequence: Option<u64>) -> Self {
         let message = "an event that require_none forbids already exists".into();
         Self::Conflict {
             message,
@@ -145,7 +145,7 @@ impl Error {
     }
 
     /// Reports that the write `id` may be stored despite this error.
-    pub(super) fn into_unknown(self, id: &str) -> Self {
+    pub(crate) fn into_unknown(self, id: &str) -> Self {
         let message =
             format!("the write may have been stored ({self}): repeat it with the id {id:?}");
         Self::OutcomeUnknown { message, code: self.code(), id: Some(id.to_owned()) }
@@ -185,7 +185,7 @@ impl Error {
     }
 
     /// Translates the failure of a request that may have reached the server.
-    pub(super) fn from_request_error(error: ClientError) -> Self {
+    pub(crate) fn from_request_error(error: ClientError) -> Self {
         let message = match error {
             ClientError::Connection(error) => format!("the server did not reply: {error}"),
             ClientError::Reply(error) => Self::from(error).to_string(),
@@ -230,7 +230,7 @@ impl Error {
         }
     }
 
-    pub(super) fn is_temporary(&self) -> bool {
+    pub(crate) fn is_temporary(&self) -> bool {
         matches!(self, Self::Unavailable { .. } | Self::OutcomeUnknown { .. })
     }
 
@@ -238,7 +238,7 @@ impl Error {
     ///
     /// The server checks ids before conditions, so a conflict rules out a stored attempt. A delayed attempt can still
     /// succeed if the stream has yet to reach the expected version.
-    pub(super) fn proves_not_stored(&self) -> bool {
+    pub(crate) fn proves_not_stored(&self) -> bool {
         if let Self::Conflict {
             expected: Some(expected),
             actual: Some(CurrentVersion::Current(actual)),

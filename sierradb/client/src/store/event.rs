@@ -15,7 +15,7 @@ use super::Store;
 use super::codec::decode_error;
 use super::error::{BoxError, Error};
 use super::warnings::Warning;
-use crate::snapshot;
+use crate::store::snapshot_format as snapshot;
 
 pub(super) const NOTICE_TYPE: &str = "sierradb.erased";
 pub(super) const NOTICE_PREFIX: &str = "sierradb.erased.";

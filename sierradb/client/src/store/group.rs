@@ -19,13 +19,13 @@ use super::event::{self, Event};
 use super::filter;
 use super::handler::HandlerError;
 use super::limits::{ACK_INTERVAL, PARKED_LIST_MAX, READ_BLOCK_TIME, SEEK_ATTEMPTS_MAX};
-use super::router::Target;
+use crate::connection::router::Target;
 use super::session::{BoxFuture, SendOptions, Session, words};
 use super::warnings::Warning;
 use super::worker::{Worker, WorkerOptions};
 use super::write::Receipt;
-use crate::group::milliseconds;
-use crate::system::{self, Stopwatch};
+use crate::low_level::group::milliseconds;
+use crate::base::system::{self, Stopwatch};
 
 /// Parts of the server's refusals.
 const OTHER_ARGUMENTS: &str = "exists with other arguments";

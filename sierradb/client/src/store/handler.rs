@@ -16,12 +16,12 @@ use tracing::{Instrument, Span};
 
 use super::error::{BoxError, Error};
 use super::event::RawEvent;
-use super::failover::doubled;
+use crate::connection::failover::doubled;
 use super::limits::{ABANDONED_HANDLERS_MAX, FAIL_DELAY_MAX, FAIL_DELAY_MIN, POLL_INTERVAL};
-use super::router::Target;
+use crate::connection::router::Target;
 use super::session::{BoxFuture, ConnectionKind, SendOptions, Session};
 use super::worker::Worker;
-use crate::system::{self, Stopwatch, with_timeout};
+use crate::base::system::{self, Stopwatch, with_timeout};
 
 tokio::task_local! {
     static CURRENT_CALL: Arc<Call>;

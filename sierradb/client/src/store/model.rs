@@ -12,8 +12,8 @@ use super::scan::scan;
 use super::session::KeyedSession;
 use super::snapshots::{Snapshot, Snapshots, other_scope};
 use super::warnings::Warning;
-use crate::load::LoadedEvent;
-use crate::snapshot::{FIELDS, LastEvent, events_with_ids};
+use crate::low_level::load::LoadedEvent;
+use crate::store::snapshot_format::{FIELDS, LastEvent, events_with_ids};
 
 /// Computes a state `S` from the data of a stream's events. A model can be a `const`.
 #[derive(Debug)]

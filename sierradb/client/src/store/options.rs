@@ -8,10 +8,10 @@ use uuid::Uuid;
 
 use super::error::Error;
 use super::event::{Metadata, RawEvent};
-use super::pool::Pool;
-use super::transport::Endpoint;
-use crate::client::node_info;
-use crate::limits::RETRY_FOR;
+use crate::connection::pool::Pool;
+use crate::connection::transport::Endpoint;
+use crate::low_level::client::node_info;
+use crate::base::limits::RETRY_FOR;
 
 const DEFAULT_PORT: u16 = 9090;
 /// An invalid address is never quoted, because it can contain a password.
@@ -27,7 +27,7 @@ pub struct Options {
     pub(super) route: Option<bool>,
     pub(super) hooks: Hooks,
     #[cfg(feature = "tls")]
-    tls: crate::tls::Certificates,
+    tls: crate::connection::tls::Certificates,
 }
 
 #[derive(Clone, Default)]
@@ -50,7 +50,7 @@ impl Options {
             route: None,
             hooks: Hooks::default(),
             #[cfg(feature = "tls")]
-            tls: crate::tls::Certificates::default(),
+            tls: crate::connection::tls::Certificates::default(),
         }
     }
 

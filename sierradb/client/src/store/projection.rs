@@ -21,7 +21,7 @@ use super::read::OrderedPage;
 use super::session::{SendOptions, Session, words};
 use super::worker::{Worker, WorkerOptions};
 use super::write::Receipt;
-use crate::system::{self, Stopwatch};
+use crate::base::system::{self, Stopwatch};
 use projector::{Commit, Projector};
 
 /// The name of the worker, in logs and for the hook that creates spans.

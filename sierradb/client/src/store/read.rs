@@ -15,8 +15,8 @@ use super::filter;
 use super::limits::{PAGE_EVENTS, POLL_INTERVAL, READ_BLOCK_TIME};
 use super::scan::{is_hidden, is_other_key, stream_key};
 use super::session::{BoxFuture, KeyedSession, SendOptions, Session, words};
-use crate::group::milliseconds;
-use crate::system;
+use crate::low_level::group::milliseconds;
+use crate::base::system;
 
 /// `EREAD` takes these words for options instead of streams.
 const EREAD_KEYWORDS: [&str; 5] = ["FROM", "COUNT", "BYTES", "BLOCK", "PARTITION_KEY"];

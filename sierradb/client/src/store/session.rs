@@ -16,17 +16,17 @@ use uuid::Uuid;
 use super::error::Error;
 use super::event::Metadata;
 use super::event_types::EventTypes;
-use super::failover::{Cause, Failover, Failure, Retry};
+use crate::connection::failover::{Cause, Failover, Failure, Retry};
 use super::limits::{
     ATTEMPTS_PER_TIMEOUT, DEDICATED_CONNECTIONS_MAX, RETRY_PAUSE_MIN, WAIT_GRACE, WAIT_ONCE_TIME,
 };
 use super::options::{Hooks, Options};
-use super::pool::{Link, Pool};
-use super::probe::{Patience, Prober};
-use super::router::{Layout, Router, Target};
+use crate::connection::pool::{Link, Pool};
+use crate::connection::probe::{Patience, Prober};
+use crate::connection::router::{Layout, Router, Target};
 use super::warnings::Warnings;
 use super::worker::Workers;
-use crate::system::{Backoff, with_timeout};
+use crate::base::system::{Backoff, with_timeout};
 
 /// The commands that would change a connection for later requests.
 const STATEFUL_COMMANDS: [&str; 12] = [
@@ -53,24 +53,24 @@ macro_rules! words {
         words
     }};
 }
-pub(super) use words;
+pub(crate) use words;
 
 /// A boxed future is compiled once in this crate, instead of in each crate that awaits it.
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The state that a store shares with its clones, readers, groups and workers.
-pub(super) struct Session {
+pub(crate) struct Session {
     pool: Arc<Pool>,
     prober: Prober,
-    pub(super) timeout: Duration,
-    pub(super) database_id: Uuid,
-    pub(super) hooks: Hooks,
-    pub(super) workers: Workers,
-    pub(super) types: EventTypes,
-    pub(super) warnings: Warnings,
+    pub(crate) timeout: Duration,
+    pub(crate) database_id: Uuid,
+    pub(crate) hooks: Hooks,
+    pub(crate) workers: Workers,
+    pub(crate) types: EventTypes,
+    pub(crate) warnings: Warnings,
     /// The highest position seen, which later writes follow.
     position: Mutex<Option<Position>>,
-    pub(super) key_rule: KeyRule,
+    pub(crate) key_rule: KeyRule,
     /// It is `None` while routing is off.
     router: Option<Router>,
     dedicated: Semaphore,
@@ -81,19 +81,19 @@ pub(super) struct Session {
 
 /// How a request is sent. By default, it is retried on the shared connection for the store's timeout.
 #[derive(Clone, Copy, Default)]
-pub(super) struct SendOptions<'a> {
-    pub(super) target: Target<'a>,
-    pub(super) channel: ConnectionKind<'a>,
+pub(crate) struct SendOptions<'a> {
+    pub(crate) target: Target<'a>,
+    pub(crate) channel: ConnectionKind<'a>,
     /// How much longer than usual the reply may take.
-    pub(super) block: Duration,
-    pub(super) timeout: Option<Duration>,
-    pub(super) write_id: Option<&'a str>,
+    pub(crate) block: Duration,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) write_id: Option<&'a str>,
     /// Whether only the connecting is retried.
-    pub(super) is_once: bool,
+    pub(crate) is_once: bool,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) enum ConnectionKind<'a> {
+pub(crate) enum ConnectionKind<'a> {
     #[default]
     Shared,
     Dedicated,
@@ -107,17 +107,17 @@ pub(super) enum ConnectionKind<'a> {
 }
 
 impl SendOptions<'_> {
-    pub(super) fn following(block: Duration) -> Self {
+    pub(crate) fn following(block: Duration) -> Self {
         Self { channel: ConnectionKind::Following, block, ..Self::default() }
     }
 
-    pub(super) fn waiting(left: Duration) -> Self {
+    pub(crate) fn waiting(left: Duration) -> Self {
         Self { channel: ConnectionKind::Waiting, timeout: Some(left), ..Self::default() }
     }
 }
 
 impl Session {
-    pub(super) async fn open(options: Options, types: EventTypes) -> Result<Arc<Self>, Error> {
+    pub(crate) async fn open(options: Options, types: EventTypes) -> Result<Arc<Self>, Error> {
         let pool = Arc::new(options.build_pool()?);
         let mut session = Self {
             prober: Prober::new(Arc::clone(&pool)),
@@ -149,7 +149,7 @@ impl Session {
     }
 
     /// Stops the workers first, because their handlers may still need the store.
-    pub(super) async fn close(&self, timeout: Duration) -> Result<(), Error> {
+    pub(crate) async fn close(&self, timeout: Duration) -> Result<(), Error> {
         let stopped = self.workers.stop(timeout).await;
         self.closed.set();
         if let Some(router) = &self.router {
@@ -161,7 +161,7 @@ impl Session {
     }
 
     /// Runs a `wait`, and drops it shortly after its timeout. `needs_server` tells whose silence that was.
-    pub(super) async fn limit_wait(
+    pub(crate) async fn limit_wait(
         &self,
         timeout: Duration,
         wait: impl Future<Output = Result<(), Error>>,
@@ -179,25 +179,25 @@ impl Session {
         })
     }
 
-    pub(super) fn check_open(&self) -> Result<(), Error> {
+    pub(crate) fn check_open(&self) -> Result<(), Error> {
         if self.closed.is_set() { Err(Error::closed()) } else { Ok(()) }
     }
 
-    pub(super) fn position(&self) -> Option<Position> {
+    pub(crate) fn position(&self) -> Option<Position> {
         *lock(&self.position)
     }
 
-    pub(super) fn observe_position(&self, position: Option<Position>) {
+    pub(crate) fn observe_position(&self, position: Option<Position>) {
         let mut highest = lock(&self.position);
         *highest = position.max(*highest);
     }
 
     /// Returns the metadata for all events of one call.
-    pub(super) fn call_metadata(&self) -> Metadata {
+    pub(crate) fn call_metadata(&self) -> Metadata {
         self.hooks.metadata.as_ref().map(|hook| hook()).unwrap_or_default()
     }
 
-    pub(super) async fn call(&self, words: Vec<Vec<u8>>) -> Result<Value, Error> {
+    pub(crate) async fn call(&self, words: Vec<Vec<u8>>) -> Result<Value, Error> {
         if words.first().is_none_or(|name| name.is_empty() || name.contains(&b' ')) {
             return Err(Error::invalid(
                 "pass the command's name, and then each of its arguments separately",
@@ -218,7 +218,7 @@ impl Session {
         self.send(words![words], options).await
     }
 
-    pub(super) fn request<'a>(
+    pub(crate) fn request<'a>(
         &'a self,
         words: Cmd,
         target: Target<'a>,
@@ -227,7 +227,7 @@ impl Session {
     }
 
     /// Sends a request until it gets a final reply.
-    pub(super) fn send<'a>(
+    pub(crate) fn send<'a>(
         &'a self,
         words: Cmd,
         how: SendOptions<'a>,
@@ -401,16 +401,16 @@ impl fmt::Debug for Session {
 
 #[derive(Debug, Clone)]
 pub(crate) struct KeyedSession {
-    pub(super) session: Arc<Session>,
-    pub(super) key: Option<Arc<str>>,
+    pub(crate) session: Arc<Session>,
+    pub(crate) key: Option<Arc<str>>,
 }
 
 impl KeyedSession {
-    pub(super) fn target<'a>(&'a self, stream: &'a str) -> Target<'a> {
+    pub(crate) fn target<'a>(&'a self, stream: &'a str) -> Target<'a> {
         Target::Name(self.key.as_deref().unwrap_or(stream))
     }
 
-    pub(super) fn request<'a>(
+    pub(crate) fn request<'a>(
         &'a self,
         words: Cmd,
         stream: &'a str,
@@ -418,27 +418,27 @@ impl KeyedSession {
         self.session.request(words, self.target(stream))
     }
 
-    pub(super) fn key_arguments(&self) -> Option<(&str, &str)> {
+    pub(crate) fn key_arguments(&self) -> Option<(&str, &str)> {
         self.key.as_deref().map(|key| ("KEY", key))
     }
 }
 
 /// A flag that stays set, and for which tasks can wait.
 #[derive(Debug, Default)]
-pub(super) struct Signal(SetOnce<()>);
+pub(crate) struct Signal(SetOnce<()>);
 
 impl Signal {
-    pub(super) fn set(&self) {
+    pub(crate) fn set(&self) {
         // An error only means that it was set before.
         self.0.set(()).unwrap_or_default();
     }
 
-    pub(super) fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.0.initialized()
     }
 
     /// Runs `work`, but drops it and fails with [`Error::Closed`] once the flag is set.
-    pub(super) async fn run_until_set<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub(crate) async fn run_until_set<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {
             biased; // no work begins after the flag is set
             () = self.0.wait() => Err(Error::closed()),
@@ -447,6 +447,6 @@ impl Signal {
     }
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

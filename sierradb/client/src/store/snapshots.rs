@@ -1,4 +1,4 @@
-//! Finds and saves the snapshots of one stream. [`crate::snapshot`] defines their format.
+//! Finds and saves the snapshots of one stream. [`super::snapshot_format`] defines their format.
 //!
 //! A model that accepts erased events must forget them too. So it stores the key's last erasure notice in the schema, as
 //! `<name> after-erasure=<id>`, and a snapshot with another suffix is outdated. The notice is read before any event, so
@@ -18,8 +18,8 @@ use super::scan::stream_key;
 use super::session::{KeyedSession, words};
 use super::warnings::Warning;
 use super::write::{expected_version, stream_check, write};
-use crate::snapshot::{EVENT_NAME, LastEvent, read_metadata, snapshot_metadata, snapshot_stream};
-use crate::system;
+use crate::store::snapshot_format::{EVENT_NAME, LastEvent, read_metadata, snapshot_metadata, snapshot_stream};
+use crate::base::system;
 
 const AFTER_ERASURE: &str = " after-erasure=";
 const SEARCH_FIELDS: FieldList = FieldList::new(EventField::StreamVersion)

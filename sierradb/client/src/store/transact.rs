@@ -23,7 +23,7 @@ use super::scan::is_hidden;
 use super::session::{BoxFuture, KeyedSession, lock, words};
 use super::warnings::Warning;
 use super::write::{Receipt, expected_version, find_receipt, stream_check, write, write_id};
-use crate::system::Backoff;
+use crate::base::system::Backoff;
 
 /// All client packages derive the ids of [`Transaction::uuid`] from it.
 const UUID_NAMESPACE: Uuid = Uuid::from_u128(0x6f1d_0c52_8a3e_4b7d_9c21_5e0a_7d4b_93f8);

@@ -11,7 +11,7 @@ use super::handler::{WorkerContext, current_worker};
 use super::health::Health;
 use super::limits::{CONCURRENCY_MAX, HANDLER_TIMEOUT};
 use super::session::{BoxFuture, Session, Signal, lock};
-use crate::system::{self, Stopwatch, with_timeout};
+use crate::base::system::{self, Stopwatch, with_timeout};
 
 /// The running consumers of a [`Group`](super::Group), or a running [`Projection`](super::Projection). Dropping this
 /// handle does not stop them.

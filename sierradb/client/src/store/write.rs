@@ -11,9 +11,9 @@ use super::error::Error;
 use super::event::{EncodedEvent, Metadata, RawEvent};
 use super::filter::Arguments;
 use super::limits::SHARED_WRITE_MAX_BYTES;
-use super::router::Target;
+use crate::connection::router::Target;
 use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
-use crate::system;
+use crate::base::system;
 
 /// Describes a write. If a transaction appended nothing, it has only an `id`, which stays unused.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

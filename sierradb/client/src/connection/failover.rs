@@ -1,0 +1,259 @@
+//! Decides what one request does after each failed attempt. The manual's page on Store has the table of failures.
+//!
+//! A *round* ends when every address has failed to connect. An attempt that gets a connection starts a new one.
+
+use std::time::Duration;
+
+use crate::store::error::Error;
+use crate::store::limits::{CERTIFICATE_REFUSALS_MAX, CONNECT_LIMIT_MIN, PROBE_INTERVAL};
+use crate::base::error::ClientError;
+
+/// A failed attempt.
+#[derive(Debug, Clone)]
+pub(crate) struct Failure {
+    pub(crate) cause: Cause,
+    pub(crate) error: Box<Error>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Cause {
+    /// Connecting has failed, or the node is full.
+    Down,
+    SilentConnect,
+    Certificate,
+    Login,
+    OtherDatabase,
+    /// The node is too old, or is no SierraDB.
+    Unsuitable,
+    /// The reply is a temporary error.
+    Busy,
+    Lost,
+    Silent,
+    /// The node has answered no probe, but the node `answering` has.
+    Frozen {
+        answering: usize,
+    },
+    /// A retry would fail in the same way.
+    Final,
+}
+
+impl Cause {
+    pub(crate) fn was_sent(self) -> bool {
+        match self {
+            Self::Down
+            | Self::SilentConnect
+            | Self::Certificate
+            | Self::Login
+            | Self::OtherDatabase
+            | Self::Unsuitable => false,
+            Self::Busy | Self::Lost | Self::Silent | Self::Frozen { .. } | Self::Final => true,
+        }
+    }
+
+    pub(crate) fn is_silence(self) -> bool {
+        matches!(self, Self::SilentConnect | Self::Silent | Self::Frozen { .. })
+    }
+}
+
+impl Failure {
+    pub(crate) fn new(cause: Cause, error: Error) -> Self {
+        Self { cause, error: Box::new(error) }
+    }
+
+    pub(crate) fn of_connect(error: ClientError) -> Self {
+        match Error::from_connect_error(error) {
+            error @ Error::Denied { code: None, .. } => Self::new(Cause::Certificate, error),
+            error @ Error::Denied { .. } => Self::new(Cause::Login, error),
+            error @ Error::DatabaseChanged { .. } => Self::new(Cause::OtherDatabase, error),
+            error if error.is_temporary() => Self::new(Cause::Down, error),
+            error => Self::new(Cause::Unsuitable, error),
+        }
+    }
+
+    pub(crate) fn silent_connect(limit: Duration) -> Self {
+        let message = format!("failed to connect: the server was silent for {limit:.1?}");
+        Self::new(Cause::SilentConnect, Error::unavailable(message))
+    }
+
+    pub(crate) fn of_request(error: ClientError) -> Self {
+        let is_lost = matches!(error, ClientError::Connection(_));
+        match Error::from_request_error(error) {
+            error if is_lost => Self::new(Cause::Lost, error),
+            error if error.is_temporary() => Self::new(Cause::Busy, error),
+            error => Self::new(Cause::Final, error),
+        }
+    }
+
+    pub(crate) fn no_reply(cause: Cause, silence: Duration) -> Self {
+        let message = format!("the server did not reply for {silence:.1?}");
+        Self::new(cause, Error::OutcomeUnknown { message, code: None, id: None })
+    }
+}
+
+/// What one request has learned about the addresses.
+pub(crate) struct Failover {
+    node_count: usize,
+    /// The longest silence while connecting.
+    limit: Duration,
+    /// It stays empty until an attempt fails.
+    nodes: Vec<History>,
+    has_connected: bool,
+    frozen_count: u32,
+}
+
+#[derive(Clone, Default)]
+struct History {
+    /// Its failure in this round. A refused login stays for the whole request.
+    failure: Option<Failure>,
+    silences: u32,
+    refusals: u32,
+    refusal: Option<Error>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Retry {
+    AtOnce,
+    AfterPause,
+}
+
+impl Failover {
+    pub(crate) fn new(node_count: usize, limit: Duration) -> Self {
+        Self { node_count, limit, nodes: Vec::new(), has_connected: false, frozen_count: 0 }
+    }
+
+    /// Returns the first node from `preferred` on that has not failed in this round.
+    pub(crate) fn choose(&self, preferred: usize) -> usize {
+        let is_left = |node: &usize| self.nodes.get(*node).is_none_or(|it| it.failure.is_none());
+        (preferred..self.node_count).chain(0..preferred).find(is_left).unwrap_or(preferred)
+    }
+
+    pub(crate) fn connect_limit(&self, node: usize) -> Duration {
+        let silences = self.nodes.get(node).map_or(0, |it| it.silences);
+        doubled(CONNECT_LIMIT_MIN, silences).min(self.limit)
+    }
+
+    /// Returns the time that a node has to answer a probe. It grows, because a slow node can be misjudged.
+    pub(crate) fn probe_limit(&self) -> Duration {
+        doubled(PROBE_INTERVAL, self.frozen_count)
+    }
+
+    /// Records a failed attempt. Returns the error of the request if no retry can succeed.
+    pub(crate) fn record(&mut self, node: usize, failure: &Failure) -> Result<Retry, Error> {
+        self.nodes.resize(self.node_count, History::default());
+        if failure.cause.was_sent() {
+            self.has_connected = true;
+            self.frozen_count += u32::from(matches!(failure.cause, Cause::Frozen { .. }));
+            self.start_round();
+            return Ok(Retry::AfterPause);
+        }
+        let history = self.nodes.get_mut(node).expect("a node is below the number of addresses");
+        history.failure = Some(failure.clone());
+        history.silences += u32::from(failure.cause == Cause::SilentConnect);
+        if failure.cause == Cause::Certificate {
+            history.refusals += 1;
+            history.refusal = Some(Error::clone(&failure.error));
+        }
+        if self.nodes.iter().any(|it| it.failure.is_none()) {
+            return Ok(Retry::AtOnce);
+        }
+        if let Some(error) = self.final_error() {
+            return Err(error.clone());
+        }
+        let all_refuse =
+            self.nodes.iter().all(|it| it.has(Cause::Certificate) || it.has(Cause::Login));
+        self.start_round();
+        Ok(if all_refuse { Retry::AtOnce } else { Retry::AfterPause })
+    }
+
+    /// Returns the error of a request whose time is over.
+    pub(crate) fn timeout_error(&self, timeout: Duration, last: &Failure) -> Error {
+        let mut message = format!("the request failed for {timeout:?}: {}", last.error);
+        if last.cause != Cause::Certificate
+            && let Some(refusal) = self.nodes.iter().find_map(|it| it.refusal.as_ref())
+        {
+            message += &format!("; at another attempt, {refusal}");
+        }
+        Error::Unavailable { message, code: last.error.code() }
+    }
+
+    /// Judges a complete round.
+    fn final_error(&self) -> Option<&Error> {
+        let error_of = |cause| {
+            let failure = self.nodes.iter().find(|it| it.has(cause))?.failure.as_ref()?;
+            Some(&*failure.error)
+        };
+        let all_refuse = (self.nodes.iter())
+            .all(|it| it.has(Cause::Login) || it.refusals >= CERTIFICATE_REFUSALS_MAX);
+        if let Some(error) = error_of(Cause::Login).filter(|_| all_refuse || !self.has_connected) {
+            return Some(error);
+        }
+        if all_refuse {
+            return self.nodes.iter().find_map(|it| it.refusal.as_ref());
+        }
+        if self.nodes.iter().all(|it| it.has(Cause::Unsuitable)) {
+            return error_of(Cause::Unsuitable);
+        }
+        // A node that has had only the shortest time to answer may be a slow one with the right database.
+        let may_answer = |it: &History| it.has(Cause::SilentConnect) && it.silences == 1;
+        error_of(Cause::OtherDatabase).filter(|_| !self.nodes.iter().any(may_answer))
+    }
+
+    fn start_round(&mut self) {
+        for node in &mut self.nodes {
+            node.failure.take_if(|it| it.cause != Cause::Login);
+        }
+    }
+}
+
+impl History {
+    fn has(&self, cause: Cause) -> bool {
+        self.failure.as_ref().is_some_and(|it| it.cause == cause)
+    }
+}
+
+pub(crate) fn doubled(time: Duration, count: u32) -> Duration {
+    time.saturating_mul(2_u32.saturating_pow(count))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Cause::{Busy, Certificate, Down, Login, OtherDatabase, SilentConnect, Unsuitable};
+    use super::*;
+
+    /// Returns the number of attempts and pauses and the final cause, if each address always fails in one way.
+    fn run(causes: &[Cause]) -> Option<(usize, usize, String)> {
+        let (mut failover, mut pauses) = (Failover::new(causes.len(), Duration::MAX), 0);
+        for attempt in 1..100 {
+            let node = failover.choose((attempt - 1) % causes.len());
+            let error = Error::invalid(format!("{:?}", causes[node]));
+            match failover.record(node, &Failure::new(causes[node], error)) {
+                Ok(Retry::AtOnce) => {}
+                Ok(Retry::AfterPause) => pauses += 1,
+                Err(error) => return Some((attempt, pauses, error.to_string())),
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn a_request_ends_early_only_if_no_address_can_serve_it() {
+        assert_eq!(run(&[Certificate; 3]), Some((15, 0, "Certificate".into())));
+        assert_eq!(run(&[Login, Down, Login]), Some((3, 0, "Login".into())));
+        assert_eq!(run(&[Unsuitable; 2]), Some((2, 0, "Unsuitable".into())));
+        assert_eq!(run(&[OtherDatabase, Down]), Some((2, 0, "OtherDatabase".into())));
+        assert_eq!(run(&[OtherDatabase, SilentConnect]), Some((4, 1, "OtherDatabase".into())));
+        for causes in [[Certificate, Down], [Unsuitable, Down], [Login, Busy]] {
+            assert_eq!(run(&causes), None, "{causes:?}");
+        }
+    }
+
+    #[test]
+    fn the_limit_for_connecting_doubles_up_to_the_longest_silence() {
+        let mut failover = Failover::new(1, Duration::from_secs(5));
+        for seconds in [1, 2, 4, 5, 5] {
+            let limit = failover.connect_limit(0);
+            assert_eq!(limit, Duration::from_secs(seconds));
+            failover.record(0, &Failure::silent_connect(limit)).unwrap();
+        }
+    }
+}
