@@ -6,13 +6,17 @@
 use std::collections::BTreeMap;
 
 use sierradb_client::store::BoxError;
-use sierradb_client::{EAppendOptions, SierraClient, blocking};
+use sierradb_client::{EAppendOptions, SierraAsyncClientExt, SierraClient};
+use tokio::runtime::Handle;
 
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<(), BoxError> {
     let url = std::env::args().nth(1).ok_or("usage: accounts <URL>")?;
     let client = SierraClient::connect(&url).await?;
-    std::thread::spawn(move || pay(&url).expect("the client retries through every fault"));
+    let (payer, runtime) = (SierraClient::connect(&url).await?, Handle::current());
+    std::thread::spawn(move || {
+        pay(&payer, &runtime).expect("the client retries through every fault")
+    });
 
     let mut manager = client.subscription_manager().await?;
     let mut events = manager.subscribe_to_all_partitions(Some(0)).await?;
@@ -26,14 +30,14 @@ async fn main() -> Result<(), BoxError> {
     Ok(())
 }
 
-fn pay(url: &str) -> Result<(), BoxError> {
-    let client = blocking::SierraClient::connect(url)?;
+fn pay(client: &SierraClient, runtime: &Handle) -> Result<(), BoxError> {
     for line in std::io::stdin().lines() {
         let line = line?;
         let mut words = line.split(' ');
         let mut word = || words.next().ok_or("invalid line, expected <UUID> <account> <amount>");
         let (payment, account, amount) = (word()?.parse()?, word()?, word()?);
-        client.eappend(account, "Paid", EAppendOptions::new().event_id(payment).payload(amount))?;
+        let options = EAppendOptions::new().event_id(payment).payload(amount);
+        runtime.block_on(client.eappend(account, "Paid", options))?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The Rust client for SierraDB, built on the [`redis`] crate and Tokio.
 //!
 //! [`Store`] appends and reads the events of an application, which are the variants of a serde enum. It needs SierraDB
-//! 0.7.0 or later. Its types are in the module [`store`], [`blocking::Store`] is its synchronous form, and
+//! 0.8.0 or later. Its types are in the module [`store`], [`blocking::Store`] is its synchronous form, and
 //! [`testing::Server`] starts a server for tests.
 //!
 //! ```no_run
@@ -50,7 +50,8 @@
 //!
 //! # Single commands
 //!
-//! [`Store::call`] sends any other command. The module [`low_level`] has the older client, with subscriptions.
+//! [`Store::call`] sends any other command. The module [`low_level`] has [`SierraClient`], which has subscriptions and
+//! works with raw payloads.
 #![expect(
     clippy::disallowed_macros,
     reason = "`store::handler` has a task-local, and clippy accepts this exception only for the crate"
@@ -63,10 +64,6 @@ pub mod low_level;
 pub mod store;
 pub mod testing;
 
+pub use low_level::*;
 #[doc(inline)]
 pub use store::Store;
-#[doc(hidden)]
-pub use {
-    connection::dial::{Dial, Transport},
-    low_level::*,
-};

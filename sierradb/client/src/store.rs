@@ -6,16 +6,17 @@ mod admin;
 mod codec;
 mod consumer;
 mod erase;
-pub(crate) mod error;
+mod error;
 mod event;
 mod event_types;
 mod filter;
 mod group;
+mod handle;
 pub(crate) mod handler;
 mod health;
 #[cfg(feature = "json")]
 mod json;
-pub(crate) mod limits;
+mod limits;
 #[cfg(feature = "json")]
 mod metadata;
 mod model;
@@ -23,8 +24,8 @@ mod options;
 mod projection;
 mod read;
 mod scan;
-pub(crate) mod session;
-pub(crate) mod snapshot_format;
+mod session;
+mod snapshot_format;
 mod snapshots;
 pub(crate) mod transact;
 mod upgrades;
@@ -32,7 +33,6 @@ mod warnings;
 mod worker;
 mod write;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,11 +43,14 @@ use codec::ObservedCodec;
 use session::{KeyedSession, Session};
 use transact::{Outcome, TransactCall};
 
+pub use crate::base::error::BoxError;
 pub use admin::Admin;
 pub use codec::Codec;
-pub use error::{BoxError, Error};
+pub use error::Error;
 pub use event::{Event, NewEvent};
+pub use event_types::EventTypes;
 pub use group::{Group, GroupOptions, GroupUpdate, Start};
+pub use handle::Store;
 pub use handler::HandlerError;
 #[cfg(feature = "json")]
 pub use json::Json;
@@ -62,19 +65,6 @@ pub use transact::Transaction;
 pub use upgrades::Upgrades;
 pub use worker::{Worker, WorkerOptions};
 pub use write::Receipt;
-
-/// Appends and reads events whose data has the type `E`.
-///
-/// Cloning is cheap, and any number of tasks can use a store at once. It sends requests to one node or
-/// [routes](Options::route) them, and moves to the next address after a temporary failure.
-///
-/// Every call that sends a request can fail with [`Error::Invalid`], [`Error::Denied`], [`Error::Unavailable`],
-/// [`Error::DatabaseChanged`] or [`Error::Closed`]. A write whose future is dropped has an unknown outcome, so pass an
-/// `id` if you may have to repeat it.
-pub struct Store<E> {
-    pub(crate) scope: KeyedSession,
-    codec: Arc<ObservedCodec<E>>,
-}
 
 impl<E> Store<E> {
     /// Connects with the default [`Options`] and the codec [`Json`].
@@ -138,8 +128,8 @@ impl<E> Store<E> {
         E: PartialEq,
     {
         let metadata = self.scope.session.call_metadata();
-        let events = event::encode(self, stream, events, &metadata, |data, event| {
-            event::warn_if_altered(self, data, event);
+        let events = self.encode(stream, events, &metadata, |data, event| {
+            self.warn_if_altered(data, event);
         })?;
         let is_same = |events: [(&str, &[u8]); 2]| {
             let [left, right] =
@@ -279,30 +269,5 @@ impl<E> Store<E> {
     /// Fails like [`close`](Self::close).
     pub async fn close_within(&self, timeout: Duration) -> Result<(), Error> {
         self.scope.session.close(timeout).await
-    }
-
-    /// Adds the old and new names of its types to a filter.
-    fn widen(&self, filter: &Filter) -> Filter {
-        let session = &self.scope.session;
-        if filter::excludes_notices(filter)
-            && session.warnings.is_first(warnings::Warning::ExcludedNotices, "")
-        {
-            tracing::warn!(
-                "a filter has the prefix sierradb.erased., but its names or tags exclude erasure notices: add that prefix as an alternative with Filter::or"
-            );
-        }
-        session.types.families().widen(filter)
-    }
-}
-
-impl<E> Clone for Store<E> {
-    fn clone(&self) -> Self {
-        Self { scope: self.scope.clone(), codec: Arc::clone(&self.codec) }
-    }
-}
-
-impl<E> fmt::Debug for Store<E> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Store").field(&self.scope).finish()
     }
 }

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_client::{
-    ClientError, ClientOptions, Cursor, EAppendOptions, EMAppendEvent, EWriteEvent, EWriteRequest,
-    ErrorCode, ExpectedVersion, KeyQuery, PartitionSet, Selector, SierraAnyCommandExt,
-    SierraAsyncClientExt, SierraClient,
+    ClientError, ClientOptions, Command, EAll, EAppendOptions, EMAppendEvent, ErrorCode,
+    EventField, ExpectedVersion, FieldList, PartitionSet, SierraAsyncClientExt, SierraClient,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -46,17 +45,25 @@ async fn talk(stream: TcpStream, script: Script) {
     for (expected, answer) in script {
         let line = loop {
             let line = request(&mut stream).await;
-            let greeting = match line.split(' ').next() {
-                _ if line == expected => break line,
-                Some("HELLO") => "%1\r\n$5\r\nproto\r\n:3\r\n",
-                Some("CLIENT") => "+OK\r\n",
-                _ => break line,
-            };
+            if line == expected || !line.starts_with("HELLO") {
+                break line;
+            }
+            let greeting = hello("0.8.0", ID);
             stream.write_all(greeting.as_bytes()).await.expect("the client reads");
         };
         assert_eq!(without_made_ids(&line), expected);
         stream.write_all(answer.as_bytes()).await.expect("the client reads");
     }
+}
+
+fn hello(version: &str, database_id: &str) -> String {
+    format!(
+        "%3\r\n+server\r\n+sierradb\r\n+version\r\n+{version}\r\n+database_id\r\n+{database_id}\r\n"
+    )
+}
+
+fn parsed(line: &'static str) -> Command {
+    Command::from_args(&line.split(' ').map(Bytes::from).collect::<Vec<_>>()).expect(line)
 }
 
 /// Reads the next request and joins its arguments with spaces. The `redis` crate sends only arrays of bulk strings.
@@ -294,62 +301,35 @@ async fn connect_retries_while_the_server_restarts() {
 }
 
 #[tokio::test]
-async fn the_database_id_of_an_older_server_is_read_from_info_if_permitted() {
-    let hello = "%5\r\n+version\r\n+0.4.0\r\n+proto\r\n:3\r\n+id\r\n:1\r\n+peer_id\r\n+p\r\n+num_partitions\r\n:32\r\n";
-    let older = |info: String| vec![("HELLO", hello.to_owned()), ("INFO server", info)];
-    let telling = |id| older(format!("$50\r\ndatabase_id:{id}\r\n\r\n"));
-    let silent = || older("-NOPERM User ann has no permissions\r\n".to_owned());
-    let (url, served) = serve(vec![telling(ID), telling(OTHER_ID), silent(), silent()]).await;
-    let id = SierraClient::connect(&url).await.expect("it tells").database_id();
+async fn a_client_refuses_another_database_and_too_old_a_server() {
+    let greet = |version, id| vec![("HELLO", hello(version, id))];
+    let (url, served) =
+        serve(vec![greet("0.8.0", ID), greet("0.10.0", OTHER_ID), greet("0.7.0", ID)]).await;
+    let id = SierraClient::connect(&url).await.expect("it is recent enough").database_id();
     assert_eq!(id, ID.parse().ok());
     let expecting = || ClientOptions::new(&url).database_id(id).connect();
     assert!(matches!(expecting().await, Err(ClientError::OtherDatabase { .. })));
-    assert!(matches!(expecting().await, Err(ClientError::NoDatabaseId)));
-    assert_eq!(SierraClient::connect(&url).await.expect("none is expected").database_id(), None);
+    assert!(matches!(expecting().await, Err(ClientError::Unsupported { .. })));
     served.await.expect("the scripts were followed");
 }
 
 #[tokio::test]
-async fn load_stream_requests_selected_fields_and_reads_all_pages() {
-    let page = |has_more: &str, row: &str| {
-        format!("%2\r\n+has_more\r\n#{has_more}\r\n+events\r\n*1\r\n*3\r\n{row}")
+async fn load_stream_reads_all_pages_and_a_scan_can_select_fields() {
+    let page = |has_more: char, event: String| {
+        format!("%2\r\n+has_more\r\n#{has_more}\r\n+events\r\n*1\r\n{event}")
     };
+    let event = |version| EVENT.replace("version\r\n:0", &format!("version\r\n:{version}"));
     let (url, served) = serve(vec![vec![
-        (
-            "ESCAN s 4 + FIELDS 3 stream_version event_name payload",
-            page("t", ":4\r\n$1\r\nA\r\n$1\r\nx\r\n"),
-        ),
-        (
-            "ESCAN s 5 + FIELDS 3 stream_version event_name payload",
-            page("f", ":5\r\n$1\r\nB\r\n$0\r\n\r\n"),
-        ),
+        ("ESCAN s 4 +", page('t', event(4))),
+        ("ESCAN s 5 +", page('f', event(5))),
+        ("ESCAN s 4 + FIELDS 1 payload", page('f', "*1\r\n$1\r\nx\r\n".into())),
     ]])
     .await;
     let client = SierraClient::connect(&url).await.expect("the double answers");
     let events = client.load_stream("s", 4).await.expect("loaded");
-    let found: Vec<_> =
-        events.into_iter().map(|it| (it.stream_version, it.event_name, it.payload)).collect();
-    assert_eq!(
-        found,
-        [(4, Bytes::from("A"), Bytes::from("x")), (5, Bytes::from("B"), Bytes::new())]
-    );
-    served.await.expect("the script was followed");
-}
-
-#[tokio::test]
-async fn load_stream_falls_back_to_a_plain_scan_if_the_server_rejects_the_fields_option() {
-    let rejected =
-        "-INVALIDARG unknown option 'FIELDS' for ESCAN: expected PARTITION_KEY, COUNT or REV\r\n";
-    let (url, served) = serve(vec![vec![
-        ("ESCAN user-123 0 + FIELDS 3 stream_version event_name payload", rejected.into()),
-        ("ESCAN user-123 0 +", format!("%2\r\n+has_more\r\n#f\r\n+events\r\n*1\r\n{EVENT}")),
-    ]])
-    .await;
-    let client = SierraClient::connect(&url).await.expect("the double answers");
-    let events = client.load_stream("user-123", 0).await.expect("loaded");
-    let found: Vec<_> =
-        events.into_iter().map(|it| (it.stream_version, it.event_name, it.payload)).collect();
-    assert_eq!(found, [(0, Bytes::from("UserCreated"), Bytes::from(r#"{"name":"john"}"#))]);
+    assert_eq!(events.iter().map(|it| it.stream_version).collect::<Vec<_>>(), [4, 5]);
+    let scan = client.escan("s", 4, None, None).execute_fields(FieldList::new(EventField::Payload));
+    assert_eq!(scan.await.expect("read").rows[0].payload, Some("x".into()));
     served.await.expect("the script was followed");
 }
 
@@ -364,9 +344,11 @@ async fn an_ordered_read_is_retried_while_the_cluster_is_unavailable() {
     ])
     .await;
     let client = SierraClient::connect(&url).await.expect("the double answers");
-    let page = client.eall_ordered(Cursor::default(), Some(5)).await.expect("the third attempt");
+    let ordered = EAll { is_ordered: true, ..EAll::default() };
+    let page =
+        client.eall(EAll { count: Some(5), ..ordered.clone() }).await.expect("the third attempt");
     assert_eq!((page.events.len(), page.has_more), (1, true));
-    let refused = client.eall_ordered(page.cursor, None).await.expect_err("refused");
+    let refused = client.eall(EAll { cursor: page.cursor, ..ordered }).await.expect_err("refused");
     assert_eq!(refused.code(), Some(ErrorCode::InvalidArg));
     served.await.expect("the scripts were followed");
 }
@@ -374,39 +356,32 @@ async fn an_ordered_read_is_retried_while_the_cluster_is_unavailable() {
 #[tokio::test]
 async fn a_write_that_times_out_and_is_refused_on_retry_reports_an_unknown_outcome() {
     let request = "EWRITE * KEY k CHECK STREAM s empty EVENT a E EVENT_ID - TAG t";
-    let (url, served) = serve(vec![vec![
-        (request, "-TIMEOUT the commit took too long\r\n".into()),
-        (
-            request,
-            "-INVALIDARG the leader of bucket 0 runs a release without conditions\r\n".into(),
-        ),
-    ]])
+    let (url, served) = serve(vec![
+        vec![(request, "-TIMEOUT the commit took too long\r\n".into())],
+        vec![(request, "-INVALIDARG the leader of bucket 0 runs an older release\r\n".into())],
+    ])
     .await;
     let client = SierraClient::connect(&url).await.unwrap();
-    let write = EWriteRequest::new().key("k").check_stream("s", ExpectedVersion::Empty);
-    let invalid = client.ewrite(write.clone().event(EWriteEvent::new("a", "E").tag(""))).await;
-    assert!(matches!(invalid, Err(ClientError::Filter(_))), "{invalid:?}");
-    let error = client.ewrite(write.event(EWriteEvent::new("a", "E").tag("t"))).await.unwrap_err();
+    let write = parsed("EWRITE * KEY k CHECK STREAM s empty EVENT a E TAG t");
+    let error = client.run(write).await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
     served.await.unwrap();
 }
 
 #[tokio::test]
-async fn read_key_requests_the_next_page_after_an_empty_page_with_has_more() {
-    let page = |events: &str, next: u64, has_more: char| {
-        format!(
-            "%3\r\n+events\r\n{events}+next\r\n%1\r\n$2\r\n21\r\n:{next}\r\n+has_more\r\n#{has_more}\r\n"
-        )
-    };
-    let tagged = format!("*1\r\n{}+tags\r\n*1\r\n$1\r\nt\r\n", EVENT.replacen("%11", "%12", 1));
-    let (url, served) = serve(vec![vec![
-        ("EREAD KEY k TAG t", page("*0\r\n", 500, 't')),
-        ("EREAD KEY k FROM 500 TAG t", page(&tagged, 812, 'f')),
-    ]])
+async fn a_client_moves_to_the_next_node_and_blocks_on_a_separate_connection() {
+    let nothing = "%2\r\n+events\r\n*0\r\n+next\r\n%0\r\n";
+    let ping = |reply: &str| ("PING", reply.to_owned());
+    let (first, first_served) = serve(vec![vec![ping("-CLUSTERDOWN no quorum\r\n")]]).await;
+    let (second, second_served) = serve(vec![
+        vec![ping("+PONG\r\n"), ping("+PONG\r\n")],
+        vec![("EREAD STREAMS s FROM 0 BLOCK 1000", nothing.into())],
+    ])
     .await;
-    let client = SierraClient::connect(&url).await.unwrap();
-    let found = client.read_key(KeyQuery::new("k").filter(Selector::new().tag("t"))).await.unwrap();
-    assert_eq!((found.events.len(), found.next, found.has_more), (1, 812, false));
-    assert_eq!(found.events.first().unwrap().tags, ["t"]);
-    served.await.unwrap();
+    let client = ClientOptions::new(&first).node(&second).connect().await.unwrap();
+    client.ping().await.unwrap();
+    client.eread_streams(&["s"]).wait(Duration::from_secs(1)).execute().await.unwrap();
+    client.ping().await.unwrap();
+    first_served.await.unwrap();
+    second_served.await.unwrap();
 }

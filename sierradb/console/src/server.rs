@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use sierradb_client::{ClientOptions, Command, SierraAnyCommandExt, SierraClient, Value};
+use sierradb_client::{ClientOptions, Command, SierraAsyncClientExt, SierraClient, Value};
 use sierradb_protocol::reply::Fields;
 use uuid::Uuid;
 
@@ -70,7 +70,7 @@ impl ServerConnection {
             PageError::Invalid(visible(&format!("The request is invalid: {error}.")))
         });
         let client = self.client.clone();
-        Box::pin(async move { Ok(client.run_any(command?).await?) })
+        Box::pin(async move { Ok(client.run(command?).await?) })
     }
 
     /// Fails with the server's reason if the user may not send `request`. This neither runs the request nor adds to

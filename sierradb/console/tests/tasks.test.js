@@ -2,10 +2,8 @@
 
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
-import { once } from "node:events";
-import { connect, createServer } from "node:net";
 import { after, test } from "node:test";
-import { column, download, follow, launch, open, search, see, submit } from "./browser.js";
+import { column, download, follow, launch, logIn, open, search, see, submit } from "./browser.js";
 import { appendMany, park, startCluster, startConsole, startServer } from "./processes.js";
 
 const browser = await launch();
@@ -80,20 +78,14 @@ test("an event does not get the position of another with the same id", async (t)
   }
 });
 
-test("read events of a server that refuses positions", async (t) => {
-  const server = await startServer(t);
+test("a user without EGET reads events without their positions", async (t) => {
+  const server = await startServer(t, { settings: { SIERRA_AUTH_PASSWORD: "secret" } });
   /** @type {{ position: string }} */
   const { position } = await server.send("EWRITE * WITHPOSITION EVENT order-7 Placed");
-  // The proxy misspells the option, so the server refuses it like one before 0.7.0.
-  const proxy = createServer((near) => {
-    const far = connect(server.port, "127.0.0.1");
-    far.on("error", () => near.destroy()).pipe(near).on("error", () => far.destroy());
-    near.on("data", (/** @type {Buffer} */ bytes) => far.write(bytes.toString().replace("WITHPOSITION", "XXXXPOSITION")));
-  });
-  await once(proxy.listen(0, "127.0.0.1"), "listening");
-  t.after(() => proxy.close());
-  const { url } = await startConsole(t, { address: `127.0.0.1:${proxy.address().port}` });
-  const page = await open(t, browser, `${url}search?q=${position}`);
+  await server.send("ACL SETUSER support on >change-me ~* +@read -eget");
+  const page = await open(t, browser, server.url);
+  await logIn(page, "support", "change-me");
+  await search(page, position);
   assert.equal(await page.textContent("h1"), "Unconfirmed position");
   await follow(page, "version 0 of order-7");
   assert.deepEqual(await page.locator("h1, #position").allTextContents(), ["Placed"]);

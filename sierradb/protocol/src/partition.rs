@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::id::{parse_uuid, uuid_to_partition_hash};
 
 /// A zero-based partition number. The partition count is fixed when the database is created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(pub u16);
 
 /// One partition, by number or by a key that hashes to it.

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use sierradb_protocol::Value;
-use sierradb_protocol::reply::{Appended, Fields, MultiAppended, TaggedEvent};
+use sierradb_protocol::reply::{Appended, Event, Fields, MultiAppended};
 use sierradb_server::limits::OP_LOG_REPLY_VALUES;
 use uuid::Uuid;
 
@@ -32,7 +32,7 @@ pub(super) fn compare_reply(
         let versions: Vec<_> = places.iter().map(|it| it.version).collect();
         require_equal("the list of versions", &op.versions, &versions)?;
     } else if let Some(found) = &op.found {
-        let place = TaggedEvent::read(reply).ok().map(|it| EventPosition {
+        let place = Event::read(reply).ok().map(|it| EventPosition {
             partition: it.partition_id.get(),
             sequence: it.partition_sequence,
             version: it.stream_version,

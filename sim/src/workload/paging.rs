@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use sierradb_protocol::reply::{FoundPage, ListedStream, StreamPage};
+use sierradb_protocol::reply::{EventPage, ListedStream, StreamPage};
 use sierradb_protocol::{Cursor, PartitionId};
 use uuid::Uuid;
 
@@ -46,7 +46,7 @@ impl EventPager {
     ///
     /// # Errors
     /// Fails if the page skips or repeats events, or if events are missing after the last page.
-    pub fn check_page(&mut self, world: &Oracle, asked: &Cursor, page: FoundPage) -> CheckResult {
+    pub fn check_page(&mut self, world: &Oracle, asked: &Cursor, page: EventPage) -> CheckResult {
         let events: Vec<_> = page.events.iter().map(to_seen_event).collect();
         events.iter().try_for_each(|event| world.check_event(event).map(drop))?;
         if *asked != self.cursor {

@@ -1,8 +1,8 @@
 //! Parses a server's replies and passes them to the checkers.
 
 use sierradb_protocol::reply::{
-    Appended, Event, FoundEvents, Frame, MultiAppended, ReplyError, StreamInfo, TaggedBatch,
-    TaggedEvent, read_frame_erased, read_frame_tags, read_position,
+    Appended, Event, EventBatch, Frame, MultiAppended, PulledEvents, ReplyError, StreamInfo,
+    read_position,
 };
 use sierradb_protocol::{Cursor, ErrorCode, Value};
 use uuid::Uuid;
@@ -95,7 +95,7 @@ pub fn subscription_id(value: &Value) -> Option<Uuid> {
 }
 
 /// Converts a protocol event to the checkers' representation.
-pub fn to_seen_event(event: &TaggedEvent) -> SeenEvent {
+pub fn to_seen_event(event: &Event) -> SeenEvent {
     SeenEvent {
         id: event.event_id.as_u128(),
         partition: event.partition_id.get(),
@@ -120,14 +120,7 @@ pub fn to_seen_event(event: &TaggedEvent) -> SeenEvent {
 pub fn pushed_event(frame: &Value) -> CheckResult<Option<SeenEvent>> {
     let fault = parse_violation(frame);
     let Frame::Event { event, .. } = Frame::read(frame).map_err(fault)? else { return Ok(None) };
-    Ok(Some(event_from_frame(*event, frame)?))
-}
-
-/// Converts a pushed event for the checkers, adding the tags and the erased flag, which [`Frame`] does not parse.
-pub(crate) fn event_from_frame(event: Event, frame: &Value) -> CheckResult<SeenEvent> {
-    let fault = parse_violation(frame);
-    let event = TaggedEvent::new(event, read_frame_tags(frame).map_err(fault)?);
-    Ok(SeenEvent { is_erased: read_frame_erased(frame).map_err(fault)?, ..to_seen_event(&event) })
+    Ok(Some(to_seen_event(&event)))
 }
 
 /// Returns a function that converts a parse error into a violation. It formats `value` lazily, because most replies are
@@ -179,7 +172,7 @@ pub fn check_reply(
             world.check_ack(attempt, partition, &acked)
         }
         PendingReply::Event { id, pinned } => {
-            let found = (*value != Value::Null).then(|| TaggedEvent::read(value));
+            let found = (*value != Value::Null).then(|| Event::read(value));
             let found = found.transpose().map_err(fault)?.as_ref().map(to_seen_event);
             world.check_lookup(id, pinned.is_some(), found.as_ref())
         }
@@ -196,7 +189,7 @@ pub fn check_reply(
             world.check_partition_scan(&scan, &events, has_more).map(drop)
         }
         PendingReply::Pull(scan) => {
-            let pulled = FoundEvents::read(value).map_err(fault)?;
+            let pulled = PulledEvents::read(value).map_err(fault)?;
             let events: Vec<_> = pulled.events.iter().map(to_seen_event).collect();
             // The server chooses the batch size, so only an empty batch marks the end.
             let end = world.check_partition_scan(&scan, &events, !events.is_empty())?;
@@ -239,7 +232,7 @@ pub fn check_reply(
 /// # Errors
 /// Fails if `value` is not a scan reply.
 pub fn parse_scan(value: &Value, is_backward: bool) -> CheckResult<(Vec<SeenEvent>, bool)> {
-    let batch = TaggedBatch::read(value).map_err(parse_violation(value))?;
+    let batch = EventBatch::read(value).map_err(parse_violation(value))?;
     let mut events: Vec<_> = batch.events.iter().map(to_seen_event).collect();
     if is_backward {
         events.reverse();

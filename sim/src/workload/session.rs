@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{Auth, Command, EAck, EUnsub, Hello, RespVersion};
-use sierradb_protocol::reply::{FoundPage, Frame, FrameEnd, StreamPage, TrimmedFrame};
+use sierradb_protocol::reply::{EventPage, Frame, FrameEnd, StreamPage};
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
@@ -406,7 +406,7 @@ impl Session {
                 require(is_end, "wire", "unsubscribed", || format!("got the reply {value:?}"))
             }
             PendingReply::EventPage(cursor) if !matches!(value, Value::Error { .. }) => {
-                let page = FoundPage::read(value).map_err(replies::parse_violation(value))?;
+                let page = EventPage::read(value).map_err(replies::parse_violation(value))?;
                 self.event_pager.check_page(&self.ctx.world, &cursor, page)
             }
             PendingReply::StreamPage(cursor) if !matches!(value, Value::Error { .. }) => {
@@ -488,16 +488,15 @@ impl Session {
 
     async fn on_push(&mut self, value: &Value) -> Result<(), SessionError> {
         let broken = |text: String| SessionError::Violation(Violation::new("wire", "push", text));
-        // The follower checks each gap at its next event, and the role `forget` checks the counts.
-        if TrimmedFrame::read(value).is_ok_and(|it| it.is_some()) {
-            return Ok(());
-        }
         let frame = Frame::read(value).map_err(|error| broken(format!("{error}: {value:?}")))?;
-        let (Frame::Subscribed { subscription_id: id, .. }
-        | Frame::Event { subscription_id: id, .. }
-        | Frame::Ahead { subscription_id: id, .. }
-        | Frame::Ended { subscription_id: id, .. }) = &frame;
-        let id = *id;
+        let id = match frame {
+            // The follower checks each gap at its next event, and the role `forget` checks the counts.
+            Frame::Trimmed { .. } => return Ok(()),
+            Frame::Subscribed { subscription_id: id, .. }
+            | Frame::Event { subscription_id: id, .. }
+            | Frame::Ahead { subscription_id: id, .. }
+            | Frame::Ended { subscription_id: id, .. } => id,
+        };
         let mut followers = self.followers.iter_mut().enumerate();
         let Some((at, follower)) = followers.find(|(_, follower)| follower.id == Some(id)) else {
             return Err(broken(format!("a frame of an unknown subscription: {value:?}")));
@@ -505,9 +504,9 @@ impl Session {
         match frame {
             // Ignore `Ahead` frames: after data loss, the log may end before the client's position. Other checkers
             // decide whether the loss was acceptable.
-            Frame::Subscribed { .. } | Frame::Ahead { .. } => {}
+            Frame::Subscribed { .. } | Frame::Ahead { .. } | Frame::Trimmed { .. } => {}
             Frame::Event { cursor, event, .. } => {
-                let seen = replies::event_from_frame(*event, value)?;
+                let seen = replies::to_seen_event(&event);
                 record_push(&self.ctx, self.number, at, &seen)?;
                 follower.on_event(&self.ctx.world, cursor, &seen)?;
             }

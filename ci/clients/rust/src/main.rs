@@ -167,9 +167,9 @@ async fn only_orders() -> Outcome {
     let options = ClientOptions::new(&setting("SIERRADB_BOARD_URL"));
     require(options.clone().connect().await.is_err(), "an unknown authority is trusted")?;
     let board = options.trust(std::fs::read(setting("SIERRADB_AUTHORITY"))?).connect().await?;
-    board.read_stream("order-1", 0).await?;
+    board.load_stream("order-1", 0).await?;
     board.subscription_manager().await?.subscribe_to_stream_from_version("order-1", 0).await?;
-    let read = board.read_stream("salary-1", 0).await.err();
+    let read = board.load_stream("salary-1", 0).await.err();
     let appended = board.eappend("order-1", "Placed", EAppendOptions::new()).await.err();
     let codes = [read, appended].map(|error| error.and_then(|error| error.code()));
     require(codes == [Some(ErrorCode::NoPerm); 2], format!("{codes:?}"))
@@ -183,7 +183,7 @@ async fn ours(stream: &str) -> Outcome {
     report("login", locked.map(drop).map_err(Into::into));
     report("rights", only_orders().await);
     client.eappend(stream, "Created", EAppendOptions::new()).await?;
-    let events = client.read_stream(stream, 0).await?;
+    let events = client.load_stream(stream, 0).await?;
     report("append", require(events.len() == 1, "not found"));
     let options = EAppendOptions::new().expected_version(ExpectedVersion::Empty);
     let refused = client.eappend(stream, "Again", options).await.err().and_then(|error| error.code());
@@ -219,7 +219,7 @@ async fn ours(stream: &str) -> Outcome {
 /// Appends and subscribes across a server restart. Fails if an event is lost, duplicated or reordered.
 async fn outlast(client: &SierraClient, subscription: &mut Subscription, stream: &str, fault: &str) -> Outcome {
     const COUNT: usize = 500;
-    let before = client.read_stream(stream, 0).await?.len();
+    let before = client.load_stream(stream, 0).await?.len();
     let (writer, name) = (client.clone(), stream.to_owned());
     let appending = tokio::spawn(async move {
         for number in 0..COUNT {
@@ -234,7 +234,7 @@ async fn outlast(client: &SierraClient, subscription: &mut Subscription, stream:
         require(event.event_name == format!("E{number}"), format!("{:?} for E{number}", event.event_name))?;
     }
     appending.await??;
-    let stored = client.read_stream(stream, 0).await?.len() - before;
+    let stored = client.load_stream(stream, 0).await?.len() - before;
     require(stored == COUNT, format!("{stored} events are stored, expected {COUNT}"))
 }
 

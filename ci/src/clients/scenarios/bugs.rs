@@ -95,19 +95,24 @@ const EDITS: &[Edit] = &[
     Edit {
         bug: NEW_ID,
         package: Package::Rust,
-        file: "sierradb/client/src/store/session.rs",
-        old: "self.attempt(words, how, node, &failover)",
-        new: "self.attempt(&{
-            let mut new = Cmd::new();
-            for word in words.args_iter() {
-                let redis::Arg::Simple(word) = word else { continue };
-                match *may_be_stored && how.write_id.map(str::as_bytes) == Some(word) {
-                    true => new.arg(crate::system::random_name()),
-                    false => new.arg(word),
-                };
+        file: "sierradb/client/src/connection/send.rs",
+        old: "|attempt| self.send_once(words, how, attempt)",
+        new: "{
+            let mut is_retry = false;
+            move |attempt| {
+                let (mut new, mut is_id) = (Cmd::new(), false);
+                for word in words.args_iter() {
+                    let redis::Arg::Simple(word) = word else { continue };
+                    match is_retry && is_id {
+                        true => new.arg(crate::base::system::random_name()),
+                        false => new.arg(word),
+                    };
+                    is_id = word == b\"EWRITE\";
+                }
+                is_retry = true;
+                async move { self.send_once(&new, how, attempt).await }
             }
-            new
-        }, how, node, &failover)",
+        }",
     },
     Edit {
         bug: NO_CHECK,

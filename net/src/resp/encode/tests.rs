@@ -223,7 +223,8 @@ fn encoded_event_fields_never_exceed_the_estimated_length() {
 #[test]
 #[should_panic(expected = "beyond what a reply can carry")]
 fn an_event_field_above_i64_max_panics() {
-    sample_event(1 << 63, b"").write_to(&mut Encoder::new(&mut BytesMut::new(), Dialect::Resp3));
+    sample_event(1 << 63, b"")
+        .write_tagged([], &mut Encoder::new(&mut BytesMut::new(), Dialect::Resp3));
 }
 
 #[test]

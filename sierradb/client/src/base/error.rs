@@ -1,18 +1,19 @@
 #![deny(clippy::wildcard_enum_match_arm)]
-//! The error type of the client, and how to classify an error.
+//! The errors of single requests, and how to classify them.
 
 use redis::RedisError;
 use sierradb_protocol::reply::ReplyError;
-use sierradb_protocol::{
-    ErrorCode, EventNameError, FilterError, ParseError, Quoted, StreamId, StreamIdError,
-};
+use sierradb_protocol::{ErrorCode, EventNameError, FilterError, Quoted, StreamId, StreamIdError};
 use uuid::Uuid;
 
-/// An error from a client call.
+/// Any error of the application, such as one of a [`Codec`](crate::store::Codec).
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// An error of a [`SierraClient`](crate::SierraClient).
 ///
 /// Use [`code`](Self::code), [`is_retryable`](Self::is_retryable) and [`is_outcome_unknown`](Self::is_outcome_unknown)
 /// to decide how to handle it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message names its fields")]
 pub enum ClientError {
@@ -34,12 +35,9 @@ pub enum ClientError {
     /// An event name is invalid.
     #[error(transparent)]
     EventName(#[from] EventNameError),
-    /// A filter, a condition or a tag is invalid.
+    /// A filter is invalid.
     #[error(transparent)]
     Filter(#[from] FilterError),
-    /// The name of a consumer group or of a consumer is invalid.
-    #[error(transparent)]
-    Name(ParseError),
     /// The start of a scan is neither `-` nor a number.
     #[error("invalid scan start {word}: expected - or a number")]
     ScanStart { word: Quoted },
@@ -72,14 +70,7 @@ pub enum ClientError {
         "the server has database {found}, not {expected}; if it was restored, recovered or replaced, saved positions may refer to other events, so rebuild derived state"
     )]
     OtherDatabase { expected: Uuid, found: Uuid },
-    /// The server does not report its database id. This is an error only if
-    /// [`ClientOptions::database_id`](crate::ClientOptions::database_id) is set.
-    #[error(
-        "cannot check the database id because the server does not report it; upgrade the server, or allow this user to run INFO"
-    )]
-    NoDatabaseId,
-    /// The server is too old for a [`Store`](crate::Store), which reports this as its own error.
-    #[doc(hidden)]
+    /// The server is too old for this client, or is no SierraDB.
     #[error(
         "the server runs {found}, but this client needs SierraDB {needed} or later; check the address, or upgrade the server"
     )]
@@ -95,21 +86,21 @@ impl ClientError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused { code, .. } => code.is_retryable(),
-            Self::Connection(error) => is_transient(error),
+            Self::Connection(error) => {
+                error.is_io_error() || error.is_timeout() || error.is_connection_dropped()
+            }
             Self::UnknownCode { .. }
             | Self::Reply(_)
             | Self::StreamId(_)
             | Self::EventName(_)
             | Self::Filter(_)
-            | Self::Name(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
             | Self::Ahead { .. }
             | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
-            | Self::Unsupported { .. }
-            | Self::NoDatabaseId => false,
+            | Self::Unsupported { .. } => false,
         }
     }
 
@@ -124,20 +115,19 @@ impl ClientError {
             | Self::StreamId(_)
             | Self::EventName(_)
             | Self::Filter(_)
-            | Self::Name(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
             | Self::Ahead { .. }
             | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
-            | Self::Unsupported { .. }
-            | Self::NoDatabaseId => false,
+            | Self::Unsupported { .. } => false,
         }
     }
 
-    pub(crate) fn is_unknown_subscription(&self) -> bool {
-        self.code() == Some(ErrorCode::NotFound)
+    /// Returns true if the node has refused the connection because it has too many.
+    pub(crate) fn is_node_full(&self) -> bool {
+        matches!(self, Self::Refused { code: ErrorCode::Err, text } if text.starts_with("max number of clients"))
     }
 
     /// Returns the error code of the server's reply, or `None` if the error is not a reply with a known code.
@@ -150,22 +140,15 @@ impl ClientError {
             | Self::StreamId(_)
             | Self::EventName(_)
             | Self::Filter(_)
-            | Self::Name(_)
             | Self::ScanStart { .. }
             | Self::PartitionName { .. }
             | Self::TwoKeys { .. }
             | Self::Ahead { .. }
             | Self::Trimmed { .. }
             | Self::OtherDatabase { .. }
-            | Self::Unsupported { .. }
-            | Self::NoDatabaseId => None,
+            | Self::Unsupported { .. } => None,
         }
     }
-}
-
-/// Returns true for I/O errors, timeouts and dropped connections, as opposed to protocol errors.
-pub(crate) fn is_transient(error: &RedisError) -> bool {
-    error.is_io_error() || error.is_timeout() || error.is_connection_dropped()
 }
 
 impl From<ReplyError> for ClientError {

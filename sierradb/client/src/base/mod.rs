@@ -2,4 +2,5 @@
 
 pub(crate) mod error;
 pub(crate) mod limits;
+pub(crate) mod sync;
 pub(crate) mod system;

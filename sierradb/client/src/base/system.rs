@@ -67,6 +67,15 @@ pub(crate) async fn sleep(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
+/// Converts a duration to milliseconds, capped at the largest number that the server accepts.
+pub(crate) fn milliseconds(time: Duration) -> u64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX).unsigned_abs()
+}
+
+pub(crate) fn doubled(time: Duration, count: u32) -> Duration {
+    time.saturating_mul(2_u32.saturating_pow(count))
+}
+
 /// Returns 32 hexadecimal digits that no other call returns.
 pub(crate) fn random_name() -> String {
     Uuid::new_v4().simple().to_string()

@@ -11,7 +11,8 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use uuid::Uuid;
 
-use super::OwnedRuntime;
+use super::admin::Admin;
+use super::runtime::OwnedRuntime;
 use crate::store::handler::wrap_blocking;
 use crate::store::transact::{Outcome, TransactCall};
 use crate::store::{
@@ -43,7 +44,8 @@ impl<E> Store<E> {
 
     /// Connects, and starts a thread that drives the connections. See [`store::Store::connect_with`].
     pub fn connect_with(options: Options, codec: impl Codec<E> + 'static) -> Result<Self, Error> {
-        let runtime = OwnedRuntime::start().map_err(Error::from_connect_error)?;
+        let runtime = OwnedRuntime::start()
+            .map_err(|error| Error::unavailable(format!("failed to start a thread: {error}")))?;
         Ok(Self { inner: runtime.block_on(store::Store::connect_with(options, codec))?, runtime })
     }
 
@@ -368,11 +370,4 @@ impl Worker {
     pub fn join(&self) -> Result<(), Error> {
         self.runtime.block_on(self.inner.join())
     }
-}
-
-/// The blocking form of [`store::Admin`].
-#[derive(Debug, Clone)]
-pub struct Admin {
-    pub(crate) inner: store::Admin,
-    pub(crate) runtime: Arc<OwnedRuntime>,
 }

@@ -1,17 +1,24 @@
-//! Sends requests through the `redis` crate, and converts each `redis::Value` reply to the protocol crate's `Value`.
+//! Builds requests for the `redis` crate, and converts each `redis::Value` reply to the protocol crate's `Value`.
 
-use redis::aio::MultiplexedConnection;
+use std::time::Duration;
+
+use sierradb_protocol::command::Properties;
 use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::base::error::ClientError;
+use crate::base::limits::REMOVAL_TIMEOUT;
 
-pub(crate) async fn send_command(
-    connection: &mut MultiplexedConnection,
-    command: &Command,
-) -> Result<Value, ClientError> {
-    from_redis_reply(connection.send_packed_command(&encode_command(command)).await?)
+/// Builds a request. An option, tuple or list stands for the words in it.
+macro_rules! words {
+    ($($word:expr),+ $(,)?) => {{
+        // A load or a small append fits without reallocation.
+        let mut words = redis::Cmd::with_capacity(16, 256);
+        $(words.arg($word);)+
+        words
+    }};
 }
+pub(crate) use words;
 
 pub(crate) fn encode_command(command: &Command) -> redis::Cmd {
     let mut packed = redis::Cmd::new();
@@ -19,6 +26,15 @@ pub(crate) fn encode_command(command: &Command) -> redis::Cmd {
         packed.arg(&*word);
     }
     packed
+}
+
+/// Returns how long the server may wait for events, or work on a removal, before it replies.
+pub(crate) fn blocking_time(command: &Command) -> Option<Duration> {
+    let Properties { block_ms, is_long_running, .. } = Properties::of(command);
+    if is_long_running {
+        return Some(REMOVAL_TIMEOUT);
+    }
+    block_ms.map(|wait| if wait == 0 { Duration::MAX } else { Duration::from_millis(wait) })
 }
 
 /// Converts a `redis` reply to a protocol `Value`, and an error reply to `Err`.
@@ -74,7 +90,7 @@ pub(crate) fn from_redis_value(reply: redis::Value) -> Result<Value, ClientError
 }
 
 /// Returns the name of a push kind, which is the first element of the push on the wire.
-pub(crate) fn push_kind_name(kind: &redis::PushKind) -> String {
+fn push_kind_name(kind: &redis::PushKind) -> String {
     match kind {
         redis::PushKind::Message => "message".to_owned(),
         redis::PushKind::Subscribe => "subscribe".to_owned(),

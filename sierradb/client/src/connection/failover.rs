@@ -2,17 +2,22 @@
 //!
 //! A *round* ends when every address has failed to connect. An attempt that gets a connection starts a new one.
 
+use std::io;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::store::error::Error;
-use crate::store::limits::{CERTIFICATE_REFUSALS_MAX, CONNECT_LIMIT_MIN, PROBE_INTERVAL};
+use redis::RedisError;
+use sierradb_protocol::ErrorCode;
+
+use super::limits::{CERTIFICATE_REFUSALS_MAX, PROBE_INTERVAL};
 use crate::base::error::ClientError;
+use crate::base::system::doubled;
 
 /// A failed attempt.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
     pub(crate) cause: Cause,
-    pub(crate) error: Box<Error>,
+    pub(crate) error: Box<ClientError>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -56,45 +61,75 @@ impl Cause {
 }
 
 impl Failure {
-    pub(crate) fn new(cause: Cause, error: Error) -> Self {
+    pub(crate) fn new(cause: Cause, error: ClientError) -> Self {
         Self { cause, error: Box::new(error) }
     }
 
-    pub(crate) fn of_connect(error: ClientError) -> Self {
-        match Error::from_connect_error(error) {
-            error @ Error::Denied { code: None, .. } => Self::new(Cause::Certificate, error),
-            error @ Error::Denied { .. } => Self::new(Cause::Login, error),
-            error @ Error::DatabaseChanged { .. } => Self::new(Cause::OtherDatabase, error),
-            error if error.is_temporary() => Self::new(Cause::Down, error),
-            error => Self::new(Cause::Unsuitable, error),
+    pub(super) fn of_connect(error: ClientError) -> Self {
+        let cause = match &error {
+            // The `redis` crate reports a failed TLS handshake as an I/O error.
+            ClientError::Connection(error)
+                if error.to_string().contains("invalid peer certificate")
+                    || is_certificate_alert(error) =>
+            {
+                Cause::Certificate
+            }
+            ClientError::Connection(_) => Cause::Down,
+            ClientError::Refused {
+                code: ErrorCode::NoAuth | ErrorCode::WrongPass | ErrorCode::NoPerm,
+                ..
+            } => Cause::Login,
+            ClientError::OtherDatabase { .. } => Cause::OtherDatabase,
+            error if is_unavailable(error) => Cause::Down,
+            _ => Cause::Unsuitable,
+        };
+        Self::new(cause, error)
+    }
+
+    pub(super) fn silent_connect(limit: Duration) -> Self {
+        Self::timed_out(Cause::SilentConnect, format!("the server was silent for {limit:.1?}"))
+    }
+
+    pub(super) fn of_request(error: ClientError, is_temporary: fn(&ClientError) -> bool) -> Self {
+        match error {
+            ClientError::Connection(_) => Self::new(Cause::Lost, error),
+            _ if is_temporary(&error) => Self::new(Cause::Busy, error),
+            _ => Self::new(Cause::Final, error),
         }
     }
 
-    pub(crate) fn silent_connect(limit: Duration) -> Self {
-        let message = format!("failed to connect: the server was silent for {limit:.1?}");
-        Self::new(Cause::SilentConnect, Error::unavailable(message))
+    pub(super) fn no_reply(cause: Cause, silence: Duration) -> Self {
+        Self::timed_out(cause, format!("the server did not reply for {silence:.1?}"))
     }
 
-    pub(crate) fn of_request(error: ClientError) -> Self {
-        let is_lost = matches!(error, ClientError::Connection(_));
-        match Error::from_request_error(error) {
-            error if is_lost => Self::new(Cause::Lost, error),
-            error if error.is_temporary() => Self::new(Cause::Busy, error),
-            error => Self::new(Cause::Final, error),
-        }
+    fn timed_out(cause: Cause, message: String) -> Self {
+        let error = io::Error::new(io::ErrorKind::TimedOut, message);
+        Self::new(cause, ClientError::Connection(error.into()))
     }
+}
 
-    pub(crate) fn no_reply(cause: Cause, silence: Duration) -> Self {
-        let message = format!("the server did not reply for {silence:.1?}");
-        Self::new(cause, Error::OutcomeUnknown { message, code: None, id: None })
-    }
+/// Returns true if a reply says that its node is full or cut off, so that another node may serve the request.
+pub(crate) fn is_unavailable(error: &ClientError) -> bool {
+    use ErrorCode::{ClusterDown, MisConf, ReadErr, Timeout, TryAgain, WriteErr};
+    error.is_node_full()
+        || matches!(
+            error.code(),
+            Some(TryAgain | ClusterDown | Timeout | MisConf | ReadErr | WriteErr)
+        )
+}
+
+/// Returns whether an error is a TLS alert about the client's certificate.
+pub(crate) fn is_certificate_alert(error: &RedisError) -> bool {
+    error.to_string().split_once("received fatal alert: ").is_some_and(|(_, alert)| {
+        ["Certificate", "UnknownCA", "DecryptError"].iter().any(|it| alert.contains(it))
+    })
 }
 
 /// What one request has learned about the addresses.
 pub(crate) struct Failover {
     node_count: usize,
-    /// The longest silence while connecting.
-    limit: Duration,
+    /// The silence that connecting may have at first, and at most.
+    connect_limits: RangeInclusive<Duration>,
     /// It stays empty until an attempt fails.
     nodes: Vec<History>,
     has_connected: bool,
@@ -107,7 +142,7 @@ struct History {
     failure: Option<Failure>,
     silences: u32,
     refusals: u32,
-    refusal: Option<Error>,
+    refusal: Option<Failure>,
 }
 
 #[derive(Debug)]
@@ -117,8 +152,14 @@ pub(crate) enum Retry {
 }
 
 impl Failover {
-    pub(crate) fn new(node_count: usize, limit: Duration) -> Self {
-        Self { node_count, limit, nodes: Vec::new(), has_connected: false, frozen_count: 0 }
+    pub(crate) fn new(node_count: usize, connect_limits: RangeInclusive<Duration>) -> Self {
+        Self {
+            node_count,
+            connect_limits,
+            nodes: Vec::new(),
+            has_connected: false,
+            frozen_count: 0,
+        }
     }
 
     /// Returns the first node from `preferred` on that has not failed in this round.
@@ -129,7 +170,7 @@ impl Failover {
 
     pub(crate) fn connect_limit(&self, node: usize) -> Duration {
         let silences = self.nodes.get(node).map_or(0, |it| it.silences);
-        doubled(CONNECT_LIMIT_MIN, silences).min(self.limit)
+        doubled(*self.connect_limits.start(), silences).min(*self.connect_limits.end())
     }
 
     /// Returns the time that a node has to answer a probe. It grows, because a slow node can be misjudged.
@@ -137,8 +178,8 @@ impl Failover {
         doubled(PROBE_INTERVAL, self.frozen_count)
     }
 
-    /// Records a failed attempt. Returns the error of the request if no retry can succeed.
-    pub(crate) fn record(&mut self, node: usize, failure: &Failure) -> Result<Retry, Error> {
+    /// Records a failed attempt. Returns the failure of the request if no retry can succeed.
+    pub(crate) fn record(&mut self, node: usize, failure: &Failure) -> Result<Retry, Failure> {
         self.nodes.resize(self.node_count, History::default());
         if failure.cause.was_sent() {
             self.has_connected = true;
@@ -151,13 +192,13 @@ impl Failover {
         history.silences += u32::from(failure.cause == Cause::SilentConnect);
         if failure.cause == Cause::Certificate {
             history.refusals += 1;
-            history.refusal = Some(Error::clone(&failure.error));
+            history.refusal = Some(failure.clone());
         }
         if self.nodes.iter().any(|it| it.failure.is_none()) {
             return Ok(Retry::AtOnce);
         }
-        if let Some(error) = self.final_error() {
-            return Err(error.clone());
+        if let Some(failure) = self.final_failure() {
+            return Err(failure.clone());
         }
         let all_refuse =
             self.nodes.iter().all(|it| it.has(Cause::Certificate) || it.has(Cause::Login));
@@ -165,30 +206,21 @@ impl Failover {
         Ok(if all_refuse { Retry::AtOnce } else { Retry::AfterPause })
     }
 
-    /// Returns the error of a request whose time is over.
-    pub(crate) fn timeout_error(&self, timeout: Duration, last: &Failure) -> Error {
-        let mut message = format!("the request failed for {timeout:?}: {}", last.error);
-        if last.cause != Cause::Certificate
-            && let Some(refusal) = self.nodes.iter().find_map(|it| it.refusal.as_ref())
-        {
-            message += &format!("; at another attempt, {refusal}");
-        }
-        Error::Unavailable { message, code: last.error.code() }
+    /// Returns a refused certificate, if an attempt has met one.
+    pub(crate) fn refusal(&self) -> Option<&Failure> {
+        self.nodes.iter().find_map(|it| it.refusal.as_ref())
     }
 
     /// Judges a complete round.
-    fn final_error(&self) -> Option<&Error> {
-        let error_of = |cause| {
-            let failure = self.nodes.iter().find(|it| it.has(cause))?.failure.as_ref()?;
-            Some(&*failure.error)
-        };
+    fn final_failure(&self) -> Option<&Failure> {
+        let error_of = |cause| self.nodes.iter().find(|it| it.has(cause))?.failure.as_ref();
         let all_refuse = (self.nodes.iter())
             .all(|it| it.has(Cause::Login) || it.refusals >= CERTIFICATE_REFUSALS_MAX);
         if let Some(error) = error_of(Cause::Login).filter(|_| all_refuse || !self.has_connected) {
             return Some(error);
         }
         if all_refuse {
-            return self.nodes.iter().find_map(|it| it.refusal.as_ref());
+            return self.refusal();
         }
         if self.nodes.iter().all(|it| it.has(Cause::Unsuitable)) {
             return error_of(Cause::Unsuitable);
@@ -211,25 +243,22 @@ impl History {
     }
 }
 
-pub(crate) fn doubled(time: Duration, count: u32) -> Duration {
-    time.saturating_mul(2_u32.saturating_pow(count))
-}
-
 #[cfg(test)]
 mod tests {
     use super::Cause::{Busy, Certificate, Down, Login, OtherDatabase, SilentConnect, Unsuitable};
     use super::*;
 
     /// Returns the number of attempts and pauses and the final cause, if each address always fails in one way.
-    fn run(causes: &[Cause]) -> Option<(usize, usize, String)> {
-        let (mut failover, mut pauses) = (Failover::new(causes.len(), Duration::MAX), 0);
+    fn run(causes: &[Cause]) -> Option<(usize, usize, Cause)> {
+        let (mut failover, mut pauses) =
+            (Failover::new(causes.len(), Duration::ZERO..=Duration::MAX), 0);
         for attempt in 1..100 {
             let node = failover.choose((attempt - 1) % causes.len());
-            let error = Error::invalid(format!("{:?}", causes[node]));
+            let error = ClientError::from_error_reply("ERR", "");
             match failover.record(node, &Failure::new(causes[node], error)) {
                 Ok(Retry::AtOnce) => {}
                 Ok(Retry::AfterPause) => pauses += 1,
-                Err(error) => return Some((attempt, pauses, error.to_string())),
+                Err(failure) => return Some((attempt, pauses, failure.cause)),
             }
         }
         None
@@ -237,11 +266,11 @@ mod tests {
 
     #[test]
     fn a_request_ends_early_only_if_no_address_can_serve_it() {
-        assert_eq!(run(&[Certificate; 3]), Some((15, 0, "Certificate".into())));
-        assert_eq!(run(&[Login, Down, Login]), Some((3, 0, "Login".into())));
-        assert_eq!(run(&[Unsuitable; 2]), Some((2, 0, "Unsuitable".into())));
-        assert_eq!(run(&[OtherDatabase, Down]), Some((2, 0, "OtherDatabase".into())));
-        assert_eq!(run(&[OtherDatabase, SilentConnect]), Some((4, 1, "OtherDatabase".into())));
+        assert_eq!(run(&[Certificate; 3]), Some((15, 0, Certificate)));
+        assert_eq!(run(&[Login, Down, Login]), Some((3, 0, Login)));
+        assert_eq!(run(&[Unsuitable; 2]), Some((2, 0, Unsuitable)));
+        assert_eq!(run(&[OtherDatabase, Down]), Some((2, 0, OtherDatabase)));
+        assert_eq!(run(&[OtherDatabase, SilentConnect]), Some((4, 1, OtherDatabase)));
         for causes in [[Certificate, Down], [Unsuitable, Down], [Login, Busy]] {
             assert_eq!(run(&causes), None, "{causes:?}");
         }
@@ -249,7 +278,7 @@ mod tests {
 
     #[test]
     fn the_limit_for_connecting_doubles_up_to_the_longest_silence() {
-        let mut failover = Failover::new(1, Duration::from_secs(5));
+        let mut failover = Failover::new(1, Duration::from_secs(1)..=Duration::from_secs(5));
         for seconds in [1, 2, 4, 5, 5] {
             let limit = failover.connect_limit(0);
             assert_eq!(limit, Duration::from_secs(seconds));

@@ -1,4 +1,4 @@
-//! The connections of a store: one for each address that requests share, and idle ones for requests that need their own.
+//! The connections of a client: one for each address that requests share, and idle ones for requests that need their own.
 //!
 //! Every connection passes the check of [`DatabaseIdentity`] before it carries a request. A connection closes once
 //! neither the pool nor a request holds it, so the pool can discard one while requests are in flight on it.
@@ -14,13 +14,13 @@ use sierradb_protocol::Value;
 use sierradb_protocol::reply::Fields;
 use uuid::Uuid;
 
+use super::convert::{from_redis_reply, words};
 use super::failover::{Cause, Failure};
-use crate::store::limits::{IDLE_CONNECTIONS_MAX, SERVER_VERSION_MIN, SILENT_ADDRESS_PAUSE};
-use crate::store::session::lock;
+use super::identity::DatabaseIdentity;
+use super::limits::{IDLE_CONNECTIONS_MAX, SILENT_ADDRESS_PAUSE};
 use super::transport::{Endpoint, Traffic};
-use crate::connection::convert;
-use crate::connection::identity::DatabaseIdentity;
 use crate::base::error::ClientError;
+use crate::base::sync::lock;
 use crate::base::system::{self, Stopwatch, Task, with_timeout};
 
 pub(crate) struct Pool {
@@ -62,11 +62,16 @@ impl Pool {
         };
         Self {
             addresses: endpoints.into_iter().map(address).collect(),
-            identity: DatabaseIdentity::new(database_id, Some(SERVER_VERSION_MIN)),
+            identity: DatabaseIdentity::new(database_id),
             current: AtomicUsize::new(0),
             links: Mutex::default(),
             peers: Mutex::default(),
         }
+    }
+
+    /// Returns the id of the database, which is known once a connection has been opened.
+    pub(crate) fn database_id(&self) -> Option<Uuid> {
+        self.identity.get()
     }
 
     pub(crate) fn node_count(&self) -> usize {
@@ -183,9 +188,18 @@ impl Pool {
 
     /// Opens a new connection, and fails once that has been silent for `limit`.
     pub(crate) async fn open(&self, node: usize, limit: Duration) -> Result<Arc<Link>, Failure> {
+        self.open_with(node, limit, AsyncConnectionConfig::new()).await
+    }
+
+    pub(crate) async fn open_with(
+        &self,
+        node: usize,
+        limit: Duration,
+        config: AsyncConnectionConfig,
+    ) -> Result<Arc<Link>, Failure> {
         let traffic = Arc::new(Traffic::new());
         // Without the box, every request would allocate and copy room for this large future.
-        let mut opened = Box::pin(self.shake_hands(node, &traffic));
+        let mut opened = Box::pin(self.shake_hands(node, &traffic, config));
         loop {
             match with_timeout(limit.saturating_sub(traffic.silence()), &mut opened).await {
                 Ok(link) => return link.map(Arc::new).map_err(Failure::of_connect),
@@ -198,16 +212,22 @@ impl Pool {
         }
     }
 
-    async fn shake_hands(&self, node: usize, traffic: &Arc<Traffic>) -> Result<Link, ClientError> {
+    async fn shake_hands(
+        &self,
+        node: usize,
+        traffic: &Arc<Traffic>,
+        config: AsyncConnectionConfig,
+    ) -> Result<Link, ClientError> {
         let endpoint = &self.address(node).endpoint;
         let stream = endpoint.open(traffic).await.map_err(RedisError::from)?;
-        let config = AsyncConnectionConfig::new().set_response_timeout(None);
-        let login = endpoint.info.redis_settings();
+        let config = config.set_response_timeout(None);
         let (mut redis, driver) =
-            MultiplexedConnection::new_with_config(login, stream, config).await?;
+            MultiplexedConnection::new_with_config(&endpoint.login, stream, config).await?;
         let driver = system::spawn(driver);
-        let hello = self.identity.check(&mut redis).await?;
-        let peer = self.peer(Fields::of(&hello)?.get("peer_id").and_then(Value::text).ok());
+        let hello = from_redis_reply(redis.send_packed_command(&words!["HELLO"]).await?)?;
+        let hello = Fields::of(&hello)?;
+        self.identity.check(&hello)?;
+        let peer = self.peer(hello.get("peer_id").and_then(Value::text).ok());
         peer.record_answer();
         let traffic = Arc::clone(traffic);
         Ok(Link { redis, driver, node, peer, traffic, suspected: Mutex::default() })
@@ -233,7 +253,8 @@ impl Pool {
 impl fmt::Debug for Pool {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The other settings include the password.
-        let addresses = self.addresses.iter().map(|it| it.endpoint.info.addr().to_string());
+        let addresses =
+            self.addresses.iter().map(|it| format!("{}:{}", it.endpoint.host, it.endpoint.port));
         formatter.debug_list().entries(addresses).finish()
     }
 }
@@ -254,7 +275,7 @@ impl Link {
     pub(crate) async fn send(&self, words: &Cmd) -> Result<Value, ClientError> {
         let reply = self.redis.clone().send_packed_command(words).await?;
         self.peer.record_answer();
-        convert::from_redis_reply(reply)
+        from_redis_reply(reply)
     }
 
     /// A connection that the server has closed carries no request, so that a write cannot get an unknown outcome from it.

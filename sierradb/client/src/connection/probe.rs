@@ -10,29 +10,33 @@ use std::time::Duration;
 use redis::Cmd;
 use sierradb_protocol::Value;
 
+use super::convert::words;
 use super::failover::{Cause, Failure};
-use crate::store::limits::{PROBE_AFTER, PROBE_AFTER_MAX, PROBE_CHECK_INTERVAL, PROBE_INTERVAL};
+use super::limits::{PROBE_AFTER, PROBE_AFTER_MAX, PROBE_CHECK_INTERVAL, PROBE_INTERVAL};
 use super::pool::{Link, Peer, Pool};
-use crate::store::session::{lock, words};
+use crate::base::error::ClientError;
+use crate::base::sync::lock;
 use crate::base::system::{self, Stopwatch, Task, with_timeout};
 
 /// How long one attempt of a request may be silent.
 #[derive(Clone, Copy)]
-pub(crate) struct Patience {
+pub(super) struct Patience {
     /// The time for which the server may block the request.
-    pub(crate) block: Duration,
+    pub(super) block: Duration,
     /// After this much further silence, the attempt fails in any case.
-    pub(crate) limit: Duration,
-    /// The time that the node has to answer a probe.
-    pub(crate) probe: Duration,
+    pub(super) limit: Duration,
+    /// The time that the node has to answer a probe, or `None` if the attempt starts no probes.
+    pub(super) probe: Option<Duration>,
     /// Whether the request cannot be sent again. It is then not given up while its address answers, because a load
     /// balancer may send every probe past a node that is only slow.
-    pub(crate) is_once: bool,
+    pub(super) is_once: bool,
+    /// Tells whether a reply counts as [`Cause::Busy`].
+    pub(super) is_temporary: fn(&ClientError) -> bool,
 }
 
-pub(crate) struct Prober {
+pub(super) struct Prober {
     pool: Arc<Pool>,
-    /// One for each address. It is empty once the store is closed.
+    /// One for each address. It is empty once the client is closed.
     probes: Arc<Mutex<Vec<Probe>>>,
 }
 
@@ -50,31 +54,34 @@ struct Answer {
 }
 
 impl Prober {
-    pub(crate) fn new(pool: Arc<Pool>) -> Self {
+    pub(super) fn new(pool: Arc<Pool>) -> Self {
         let probes = (0..pool.node_count()).map(|_| Probe::default()).collect();
         Self { pool, probes: Arc::new(Mutex::new(probes)) }
     }
 
-    pub(crate) fn close(&self) {
+    pub(super) fn close(&self) {
         lock(&self.probes).clear();
     }
 
     /// Sends a request once, and waits for as long as bytes move or the patience lasts.
-    pub(crate) async fn exchange(
+    pub(super) async fn exchange(
         &self,
         link: &Link,
         words: &Cmd,
         patience: Patience,
     ) -> Result<Value, Failure> {
         let limit = patience.limit.saturating_add(patience.block);
-        let probe_after = PROBE_AFTER.saturating_add(patience.block).min(PROBE_AFTER_MAX);
+        let probe_after = match patience.probe {
+            Some(_) => PROBE_AFTER.saturating_add(patience.block).min(PROBE_AFTER_MAX),
+            None => Duration::MAX,
+        };
         let (sent, mut reply) = (Stopwatch::start(), pin!(link.send(words)));
-        // Earlier requests count, so that callers who cancel them early do not keep the store on a frozen node.
+        // Earlier requests count, so that callers who cancel them early do not keep the client on a frozen node.
         let (mut silence, mut waited) = (Duration::ZERO, link.traffic.unanswered());
         loop {
             let pause = probe_after.saturating_sub(waited).max(PROBE_CHECK_INTERVAL);
             if let Ok(reply) = with_timeout(pause.min(limit - silence), &mut reply).await {
-                return reply.map_err(Failure::of_request);
+                return reply.map_err(|error| Failure::of_request(error, patience.is_temporary));
             }
             silence = sent.elapsed().min(link.traffic.silence());
             waited = silence.max(link.traffic.unanswered());
@@ -106,7 +113,7 @@ impl Prober {
             suspected.get_or_insert_with(Stopwatch::start);
         }
         let since = suspected.as_ref()?.elapsed();
-        if since < patience.probe || (patience.is_once && own.answer.is_some()) {
+        if since < patience.probe? || (patience.is_once && own.answer.is_some()) {
             return None;
         }
         let is_other =

@@ -5,15 +5,16 @@ use std::num::NonZeroU16;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use sierradb_protocol::reply::Fields;
+use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{KeyRule, PartitionId, Value};
 
-use crate::store::error::{BoxError, Error};
-use crate::store::limits::{
+use super::convert::words;
+use super::limits::{
     LAYOUT_CHECK_INTERVAL, LAYOUT_INTERVAL, LAYOUT_OVERDUE, LAYOUT_WAIT, LAYOUT_WAIT_STEP,
 };
 use super::pool::Pool;
-use crate::store::session::{lock, words};
+use crate::base::error::BoxError;
+use crate::base::sync::lock;
 use crate::base::system::{self, Stopwatch, Task, with_timeout};
 
 #[derive(Clone, Copy, Default)]
@@ -33,11 +34,11 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    pub(crate) fn read(hello: &Value) -> Result<Self, Error> {
+    pub(crate) fn read(hello: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(hello)?;
         let count = |name| {
-            NonZeroU16::new(fields.get(name)?.number()?)
-                .ok_or_else(|| Error::invalid(format!("the server sent 0 as {name}")))
+            let value = fields.get(name)?;
+            NonZeroU16::new(value.number()?).ok_or_else(|| value.unexpected("a positive count"))
         };
         Ok(Self {
             // A rule of a later release only causes forwarding.
@@ -169,7 +170,7 @@ impl Drop for Router {
 
 #[derive(Default)]
 struct LeaderTable {
-    /// It is empty once the store is closed.
+    /// It is empty once the client is closed.
     nodes: Vec<Node>,
     /// The nodes that claim to lead each bucket, with the newest claim last.
     claims: BTreeMap<u16, Vec<usize>>,

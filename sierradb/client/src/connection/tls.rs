@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use redis::{ClientTlsConfig, ConnectionAddr, TlsCertificates};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
@@ -10,35 +9,20 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-use crate::low_level::client::ClientOptions;
-use crate::base::error::ClientError;
-use crate::store::BoxError;
+use crate::base::error::BoxError;
 
 /// The trusted CAs and the client certificate. The defaults are the system's CAs and no client certificate.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Certificates {
     pub(crate) authorities: Option<Vec<u8>>,
-    pub(crate) own: Option<ClientTlsConfig>,
+    pub(crate) own: Option<OwnCertificate>,
 }
 
-impl ClientOptions {
-    /// Trusts the CA certificates in this PEM data for `rediss://` URLs, instead of the system's CAs.
-    ///
-    /// The rules of rustls apply: the server's certificate needs a `subjectAltName` and must not be marked as a CA (the
-    /// error is `CaUsedAsEndEntity`). To create such a certificate with `openssl req`, add `-addext
-    /// basicConstraints=CA:FALSE` and `-addext subjectAltName=DNS:<host>`.
-    #[must_use]
-    pub fn trust(mut self, authorities: impl Into<Vec<u8>>) -> Self {
-        self.tls.authorities = Some(authorities.into());
-        self
-    }
-
-    /// Sets the client certificate chain and its private key, both in PEM format, for servers that require one.
-    #[must_use]
-    pub fn certificate(mut self, chain: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
-        self.tls.own = Some(ClientTlsConfig { client_cert: chain.into(), client_key: key.into() });
-        self
-    }
+/// A certificate chain and its private key, in PEM format.
+#[derive(Clone)]
+pub(crate) struct OwnCertificate {
+    pub(crate) chain: Vec<u8>,
+    pub(crate) key: Vec<u8>,
 }
 
 impl Certificates {
@@ -46,29 +30,14 @@ impl Certificates {
         self.authorities.is_none() && self.own.is_none()
     }
 
-    /// Applies these certificates to `node`. Fails if any are set but the URL does not use TLS.
-    pub(crate) fn apply_to(&self, node: redis::Client) -> Result<redis::Client, ClientError> {
-        let info = node.get_connection_info();
-        if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
-            install_provider();
-        }
-        if self.is_empty() {
-            return Ok(node);
-        }
-        let certificates =
-            TlsCertificates { client_tls: self.own.clone(), root_cert: self.authorities.clone() };
-        Ok(redis::Client::build_with_tls(info.clone(), certificates)?)
-    }
-
-    /// Creates the connector of a store, which opens its own sockets.
     pub(crate) fn connector(&self) -> Result<TlsConnector, BoxError> {
         let builder = ClientConfig::builder_with_provider(install_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(self.roots()?);
         let mut config = match &self.own {
             Some(own) => builder.with_client_auth_cert(
-                CertificateDer::pem_slice_iter(&own.client_cert).collect::<Result<_, _>>()?,
-                PrivateKeyDer::from_pem_slice(&own.client_key)?,
+                CertificateDer::pem_slice_iter(&own.chain).collect::<Result<_, _>>()?,
+                PrivateKeyDer::from_pem_slice(&own.key)?,
             )?,
             None => builder.with_no_client_auth(),
         };

@@ -1,4 +1,4 @@
-//! Opens the byte streams of a store, and measures how long each has been silent.
+//! Opens the byte streams to the nodes, and measures how long each has been silent.
 //!
 //! The `redis` crate can only limit the whole time of a request, which a large page on a slow network would always exceed.
 
@@ -9,52 +9,125 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use redis::{ConnectionAddr, ConnectionInfo};
-use socket2::SockRef;
+use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::store::session::lock;
-use crate::connection::dial::Transport;
+use super::limits::{KEEPALIVE, KEEPALIVE_PROBES_MAX};
+use crate::base::sync::lock;
 use crate::base::system::Stopwatch;
+
+pub(crate) const TLS_FEATURE_MISSING: &str =
+    "a rediss:// address needs the Cargo feature tls of sierradb-client";
 
 #[expect(clippy::disallowed_types, reason = "a client runs in an application, not in a simulation")]
 type Socket = tokio::net::TcpStream;
 
+/// An open byte stream to a server, such as a TCP or TLS connection.
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
+/// A callback that opens a byte stream to a server.
+pub type Dial = Arc<
+    dyn Fn() -> Pin<Box<dyn Future<Output = io::Result<Box<dyn Transport>>> + Send>> + Send + Sync,
+>;
+
+/// The options of a client that say how to reach its nodes.
+#[derive(Clone, Default)]
+pub(crate) struct TransportOptions {
+    pub(crate) dial: Option<Dial>,
+    #[cfg(feature = "tls")]
+    pub(crate) tls: super::tls::Certificates,
+}
+
+impl TransportOptions {
+    /// Returns true if certificates are set, which all addresses must then use.
+    pub(crate) fn requires_tls(&self) -> bool {
+        cfg_select! {
+            feature = "tls" => !self.tls.is_empty(),
+            _ => false,
+        }
+    }
+
+    /// Returns the endpoint of each node, or says what is wrong with the options.
+    pub(crate) fn endpoints(&self, nodes: &[ConnectionInfo]) -> Result<Vec<Endpoint>, String> {
+        let mut endpoints = Vec::new();
+        #[cfg(feature = "tls")]
+        let mut connector = None;
+        for node in nodes {
+            let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
+                node.addr()
+            else {
+                return Err("the server listens only on TCP: use redis:// or rediss://".into());
+            };
+            let is_tls = matches!(node.addr(), ConnectionAddr::TcpTls { .. });
+            if !is_tls && self.requires_tls() {
+                return Err(
+                    "a redis:// address would ignore the certificates: use rediss://".into()
+                );
+            }
+            // Another crate can make `redis` accept the address.
+            if is_tls && !cfg!(feature = "tls") {
+                return Err(TLS_FEATURE_MISSING.into());
+            }
+            #[cfg(feature = "tls")]
+            if is_tls && connector.is_none() {
+                let invalid = |error| format!("a certificate is invalid: {error}");
+                connector = Some(self.tls.connector().map_err(invalid)?);
+            }
+            // Do not send `CLIENT SETINFO`. Most restricted users lack the permission, and each denial would appear in
+            // `ACL LOG`.
+            let login = node.redis_settings().clone().set_skip_set_lib_name();
+            endpoints.push(Endpoint {
+                host: host.clone(),
+                port: *port,
+                login: login.set_protocol(ProtocolVersion::RESP3),
+                dial: self.dial.clone(),
+                #[cfg(feature = "tls")]
+                tls: connector.clone().filter(|_| is_tls),
+            });
+        }
+        Ok(endpoints)
+    }
+}
+
 /// An address with its login.
 pub(crate) struct Endpoint {
-    pub(crate) info: ConnectionInfo,
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) login: RedisConnectionInfo,
+    dial: Option<Dial>,
     #[cfg(feature = "tls")]
-    pub(crate) tls: Option<tokio_rustls::TlsConnector>,
+    tls: Option<tokio_rustls::TlsConnector>,
 }
 
 impl Endpoint {
-    pub(crate) async fn open(&self, traffic: &Arc<Traffic>) -> io::Result<Box<dyn Transport>> {
-        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
-            self.info.addr()
-        else {
-            return Err(io::ErrorKind::Unsupported.into());
-        };
-        let socket = connect(host, *port).await?;
-        self.configure(&SockRef::from(&socket))?;
-        traffic.record_progress();
-        let stream = MeteredSocket { socket, traffic: Arc::clone(traffic), was_full: false };
+    pub(super) async fn open(&self, traffic: &Arc<Traffic>) -> io::Result<Box<dyn Transport>> {
+        if let Some(dial) = &self.dial {
+            return Ok(Box::new(MeteredSocket::new(dial().await?, traffic)));
+        }
+        let socket = connect(&self.host, self.port).await?;
+        configure(&SockRef::from(&socket))?;
+        let stream = MeteredSocket::new(socket, traffic);
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
-            let name = host.clone().try_into().map_err(io::Error::other)?;
+            let name = self.host.clone().try_into().map_err(io::Error::other)?;
             return Ok(Box::new(tls.connect(name, stream).await?));
         }
         Ok(Box::new(stream))
     }
+}
 
-    fn configure(&self, socket: &SockRef<'_>) -> io::Result<()> {
-        let settings = self.info.tcp_settings();
-        #[cfg(target_os = "linux")]
-        if let Err(error) = socket.set_tcp_notsent_lowat(crate::store::limits::UNSENT_MAX_BYTES) {
-            tracing::debug!(%error, "failed to limit the unsent bytes of a socket");
-        }
-        socket.set_tcp_nodelay(settings.nodelay())?;
-        settings.keepalive().map_or(Ok(()), |it| socket.set_tcp_keepalive(it))
+fn configure(socket: &SockRef<'_>) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket.set_tcp_notsent_lowat(super::limits::UNSENT_MAX_BYTES) {
+        tracing::debug!(%error, "failed to limit the unsent bytes of a socket");
     }
+    socket.set_tcp_nodelay(true)?;
+    // A dead host sends nothing, so a connection that only receives needs keepalives to detect the failure.
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+    socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES_MAX))
 }
 
 /// Tries all addresses of a host at once, because one that drops packets would use up the time limit.
@@ -96,13 +169,21 @@ impl Traffic {
     }
 }
 
-struct MeteredSocket {
-    socket: Socket,
+struct MeteredSocket<S> {
+    socket: S,
     traffic: Arc<Traffic>,
     was_full: bool,
 }
 
-impl AsyncRead for MeteredSocket {
+impl<S> MeteredSocket<S> {
+    /// Wraps a socket that has just connected, which counts as progress.
+    fn new(socket: S, traffic: &Arc<Traffic>) -> Self {
+        traffic.record_progress();
+        Self { socket, traffic: Arc::clone(traffic), was_full: false }
+    }
+}
+
+impl<S: Transport> AsyncRead for MeteredSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -114,7 +195,7 @@ impl AsyncRead for MeteredSocket {
     }
 }
 
-impl AsyncWrite for MeteredSocket {
+impl<S: Transport> AsyncWrite for MeteredSocket<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,8 +1,8 @@
 //! Builders of events to append.
 
 use bytes::Bytes;
-use sierradb_protocol::command::{AppendEvent, WriteEvent};
-use sierradb_protocol::{EventName, ExpectedVersion, StreamId, check_tags};
+use sierradb_protocol::command::{AppendEvent, EAppend};
+use sierradb_protocol::{Command, EventName, ExpectedVersion, StreamId};
 use uuid::Uuid;
 
 use crate::base::error::ClientError;
@@ -45,15 +45,6 @@ pub struct EMAppendEvent {
     parts: EventParts,
 }
 
-/// One event of an [`EWriteRequest`](crate::EWriteRequest).
-#[derive(Debug, Clone)]
-pub struct EWriteEvent {
-    stream_id: String,
-    event_name: String,
-    tags: Vec<Bytes>,
-    parts: EventParts,
-}
-
 impl EAppendOptions {
     /// Creates the default options: a generated event id, the server's time, no version check, and an empty payload and
     /// metadata.
@@ -69,15 +60,13 @@ impl EAppendOptions {
         self
     }
 
-    pub(crate) fn into_command(
+    pub(super) fn into_command(
         self,
         stream_id: &str,
         event_name: &str,
-    ) -> Result<sierradb_protocol::Command, ClientError> {
+    ) -> Result<Command, ClientError> {
         let event = self.parts.into_event(stream_id, event_name)?;
-        let append =
-            sierradb_protocol::command::EAppend { partition_key: self.partition_key, event };
-        Ok(sierradb_protocol::Command::EAppend(append))
+        Ok(Command::EAppend(EAppend { partition_key: self.partition_key, event }))
     }
 }
 
@@ -88,28 +77,8 @@ impl EMAppendEvent {
         Self { stream_id: stream_id.into(), event_name: event_name.into(), parts }
     }
 
-    pub(crate) fn into_event(self) -> Result<AppendEvent, ClientError> {
+    pub(super) fn into_event(self) -> Result<AppendEvent, ClientError> {
         self.parts.into_event(&self.stream_id, &self.event_name)
-    }
-}
-
-impl EWriteEvent {
-    /// Creates an event named `event_name` for the stream `stream_id`. Both are validated when the write is sent.
-    pub fn new(stream_id: impl Into<String>, event_name: impl Into<String>) -> Self {
-        let (tags, parts) = (Vec::new(), EventParts::default());
-        Self { stream_id: stream_id.into(), event_name: event_name.into(), tags, parts }
-    }
-
-    /// Adds a tag, by which filters and conditions can find the event. An event has at most 64 tags of 1 to 255 bytes.
-    #[must_use]
-    pub fn tag(mut self, tag: impl Into<String>) -> Self {
-        self.tags.push(tag.into().into());
-        self
-    }
-
-    pub(crate) fn into_event(self) -> Result<WriteEvent, ClientError> {
-        check_tags(&self.tags)?;
-        Ok(WriteEvent::new(self.parts.into_event(&self.stream_id, &self.event_name)?, self.tags))
     }
 }
 
@@ -160,4 +129,3 @@ macro_rules! event_options {
 
 event_options!(EAppendOptions);
 event_options!(EMAppendEvent);
-event_options!(EWriteEvent);

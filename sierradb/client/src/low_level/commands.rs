@@ -1,26 +1,26 @@
 //! Typed methods for the event commands.
 
 use sierradb_protocol::command::{
-    EAll, EGet, EMAppend, EPSeek, EPSeq, ESInfo, ESVer, ESeek, EStreams,
+    EAll, EGet, EMAppend, EPSeek, EPSeq, ERead, ESInfo, ESVer, ESeek, EStreams, EWrite, Hello,
 };
 use sierradb_protocol::reply::{
-    Appended, Event, EventBatch, EventPage, MultiAppended, StreamInfo, StreamPage, read_event,
-    read_position,
+    Appended, Event, EventBatch, EventPage, HelloReply, MultiAppended, PulledEvents, StreamInfo,
+    StreamPage, Written, read_event, read_position,
 };
 use sierradb_protocol::{Command, Cursor, PartitionSelector, PartitionSet, StreamId, Value};
 use uuid::Uuid;
 
+use super::append::{EAppendOptions, EMAppendEvent};
+use super::eread::EReadRequest;
+use super::escan::{EPScanRequest, EScanRequest, ScanStart};
 use crate::base::error::ClientError;
-use crate::low_level::append::{EAppendOptions, EMAppendEvent};
-use crate::low_level::eread::EReadRequest;
-use crate::low_level::escan::{EPScanRequest, EScanRequest, ScanStart};
 
 /// Typed methods to append and read events. An implementation provides only [`run`](Self::run).
 ///
 /// Each method fails if an argument is invalid, the server rejects the request, or the connection fails. A failed
 /// append may have been stored anyway; see [`ClientError::is_outcome_unknown`].
 pub trait SierraAsyncClientExt: Sync {
-    /// Sends one command and returns its reply.
+    /// Sends any command, and returns its plain reply. [`Command::from_args`] builds one from its words.
     fn run(&self, command: Command) -> impl Future<Output = Result<Value, ClientError>> + Send;
 
     /// Appends an event to a stream (`EAPPEND`). When this returns `Ok`, the event is on disk; in a cluster, on a
@@ -49,6 +49,15 @@ pub trait SierraAsyncClientExt: Sync {
             let reply = self.run(Command::EMAppend(EMAppend { partition_key, events })).await?;
             Ok(MultiAppended::read(&reply)?)
         }
+    }
+
+    /// Stores events with tags atomically, if all conditions are satisfied (`EWRITE`). Otherwise it stores nothing and
+    /// fails with [`ErrorCode::WrongVer`](crate::ErrorCode::WrongVer).
+    ///
+    /// If the same write is stored already, the call returns the original reply with `repeated` set, and the conditions
+    /// are not checked again. `repeated` can also be set because the client retried automatically.
+    fn ewrite(&self, write: EWrite) -> impl Future<Output = Result<Written, ClientError>> + Send {
+        async move { Ok(Written::read(&self.run(Command::EWrite(write)).await?)?) }
     }
 
     /// Returns the event with this id, or `None` if there is none (`EGET`).
@@ -125,19 +134,35 @@ pub trait SierraAsyncClientExt: Sync {
         EReadRequest::for_partitions(self, partitions)
     }
 
-    /// Returns a page of up to `count` events from all partitions, or as many as fit into a reply (`EALL`).
+    /// Returns a page of the events of streams, partitions or one key, which a filter can select (`EREAD`).
     ///
-    /// Start with [`Cursor::default`], and pass the cursor of each page to the next call. The last cursor stays valid,
-    /// and later returns the events that were appended since.
-    fn eall(
-        &self,
-        cursor: Cursor,
-        count: Option<u64>,
-    ) -> impl Future<Output = Result<EventPage, ClientError>> + Send {
+    /// Continue from `next` while `has_more` is true, even if the page is empty. Fails with [`ClientError::Ahead`] if a
+    /// position is past the end of its stream or partition.
+    fn eread(&self, read: ERead) -> impl Future<Output = Result<PulledEvents, ClientError>> + Send {
         async move {
-            Ok(EventPage::read(
-                &self.run(Command::EAll(EAll { cursor, count, ..EAll::default() })).await?,
-            )?)
+            read.filter.check()?;
+            let is_search = read.is_search();
+            let mut pulled = PulledEvents::read(&self.run(Command::ERead(read)).await?)?;
+            // Positions come from earlier replies, so this happens only if the database was restored or replaced.
+            if let Some((name, end)) = pulled.ahead.first() {
+                let next = pulled.next.iter().find(|(it, _)| it == name).map_or(*end, |it| it.1);
+                let name = String::from_utf8_lossy(name).into_owned();
+                return Err(ClientError::Ahead { name, next, end: *end });
+            }
+            // Only a search reports `has_more`. Any other read ends with an empty page.
+            pulled.has_more |= !is_search && !pulled.events.is_empty();
+            Ok(pulled)
+        }
+    }
+
+    /// Returns a page of the events of all partitions, which can be filtered or in one order (`EALL`).
+    ///
+    /// Start with [`EAll::default`], and pass the cursor of each page to the next call. Continue while `has_more` is
+    /// true, even if a page is empty. The last cursor stays valid, and later returns the events that were appended since.
+    fn eall(&self, read: EAll) -> impl Future<Output = Result<EventPage, ClientError>> + Send {
+        async move {
+            read.filter.check()?;
+            Ok(EventPage::read(&self.run(Command::EAll(read)).await?)?)
         }
     }
 
@@ -200,6 +225,11 @@ pub trait SierraAsyncClientExt: Sync {
         }
     }
 
+    /// Returns the server's version and the number of partitions (`HELLO`).
+    fn hello(&self) -> impl Future<Output = Result<HelloReply, ClientError>> + Send {
+        async move { Ok(HelloReply::read(&self.run(Command::Hello(Hello::default())).await?)?) }
+    }
+
     /// Checks that the server responds (`PING`).
     fn ping(&self) -> impl Future<Output = Result<(), ClientError>> + Send {
         async move {
@@ -212,12 +242,11 @@ pub trait SierraAsyncClientExt: Sync {
     }
 
     /// Reads all events of a stream from version `start` (inclusive) into memory, with as many scans as it takes.
-    /// It leaves out trimmed events, and returns erased ones with an empty payload.
+    /// Erased events have an empty payload.
     ///
-    /// The stream must have the default partition key. For another key, use [`escan`](Self::escan) with
-    /// [`EScanRequest::partition_key`]. If you need only versions, names and payloads,
-    /// [`load_stream`](crate::SierraAnyCommandExt::load_stream) is faster.
-    fn read_stream(
+    /// It fails with [`ClientError::Trimmed`] if an event from `start` on is trimmed. The stream must have the default
+    /// partition key. For another key, or for the events that a trim has left, use [`escan`](Self::escan).
+    fn load_stream(
         &self,
         stream_id: &str,
         start: u64,
@@ -226,7 +255,11 @@ pub trait SierraAsyncClientExt: Sync {
             let (mut events, mut next) = (Vec::new(), start);
             loop {
                 let page = self.escan(stream_id, next, None, None).execute().await?;
-                let EventBatch { has_more, events: mut page } = page;
+                let EventBatch { has_more, events: mut page, trimmed, .. } = page;
+                if trimmed > 0 {
+                    let (stream_id, first_version) = (stream_id.to_owned(), next + trimmed);
+                    return Err(ClientError::Trimmed { stream_id, first_version });
+                }
                 let last = page.last().map(|event| event.stream_version);
                 events.append(&mut page);
                 match last {

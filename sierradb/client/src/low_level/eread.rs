@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{ERead, FollowFrom, ReadSources, StreamSource};
-use sierradb_protocol::reply::{FoundEvents, PulledEvents, read_ahead};
-use sierradb_protocol::{Command, PartitionSelector, PartitionSet, Quoted, StreamId, Value};
+use sierradb_protocol::reply::PulledEvents;
+use sierradb_protocol::{PartitionSelector, PartitionSet, Quoted, StreamId};
 
-use crate::low_level::commands::SierraAsyncClientExt;
+use super::commands::SierraAsyncClientExt;
 use crate::base::error::ClientError;
+use crate::base::system::milliseconds;
 
 /// A read of several streams or partitions, whose reply includes the positions to continue from. Nothing is sent until
 /// you call [`EReadRequest::execute`].
@@ -22,18 +23,16 @@ pub struct EReadRequest<'c, C: ?Sized> {
 }
 
 impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
-    pub(crate) fn for_streams(client: &'c C, ids: &[&str]) -> Self {
+    pub(super) fn for_streams(client: &'c C, ids: &[&str]) -> Self {
         let source =
             |id: &&str| Ok(StreamSource { stream_id: StreamId::new(*id)?, partition_key: None });
         let sources = ids.iter().map(source).collect::<Result<_, ClientError>>();
-        let from = FollowFrom::At(0);
-        let of = |sources| ReadSources::Streams { sources, from };
+        let of = |sources| ReadSources::Streams { sources, from: FollowFrom::At(0) };
         Self::new(client, sources.map(of))
     }
 
-    pub(crate) fn for_partitions(client: &'c C, partitions: PartitionSet) -> Self {
-        let from = FollowFrom::At(0);
-        Self::new(client, Ok(ReadSources::Partitions { partitions, from }))
+    pub(super) fn for_partitions(client: &'c C, partitions: PartitionSet) -> Self {
+        Self::new(client, Ok(ReadSources::Partitions { partitions, from: FollowFrom::At(0) }))
     }
 
     fn new(client: &'c C, sources: Result<ReadSources, ClientError>) -> Self {
@@ -63,7 +62,7 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
                 let from = partition_positions(named)?;
                 Ok(ReadSources::Partitions { partitions, from })
             }
-            ReadSources::Key { .. } => unreachable!("no constructor reads a key"),
+            ReadSources::Key { .. } => unreachable!("no constructor selects a key"),
         });
         self
     }
@@ -96,50 +95,15 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EReadRequest<'c, C> {
     /// Returns [`ClientError::Ahead`] if a position is past the end of its stream or partition. Also fails if a stream
     /// id or partition is invalid, the server rejects the request, or the connection fails.
     pub async fn execute(self) -> Result<PulledEvents, ClientError> {
-        let reply = self.send().await?;
-        let pulled = PulledEvents::read(&reply)?;
-        check_not_ahead(&reply, &pulled.next)?;
-        Ok(pulled)
+        // `BLOCK 0` would wait forever.
+        let block_ms = Some(milliseconds(self.wait)).filter(|wait| *wait > 0);
+        let (count, bytes) = (self.count, self.max_bytes);
+        self.client.eread(ERead { count, bytes, block_ms, ..ERead::new(self.sources?) }).await
     }
-
-    /// Sends the request like [`execute`](Self::execute), but the result also includes each event's tags, whether each
-    /// event is erased, and the number of trimmed events.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as `execute`.
-    pub async fn execute_tagged(self) -> Result<FoundEvents, ClientError> {
-        let reply = self.send().await?;
-        let mut found = FoundEvents::read(&reply)?;
-        check_not_ahead(&reply, &found.next)?;
-        // An unfiltered `EREAD` reply has no `has_more` field, so assume more events until a reply is empty.
-        found.has_more = !found.events.is_empty();
-        Ok(found)
-    }
-
-    async fn send(self) -> Result<Value, ClientError> {
-        let (sources, block_ms) = (self.sources?, block_ms(self.wait));
-        let read =
-            ERead { count: self.count, bytes: self.max_bytes, block_ms, ..ERead::new(sources) };
-        self.client.run(Command::ERead(read)).await
-    }
-}
-
-/// Converts `wait` to the milliseconds for `BLOCK`. Returns `None` instead of 0, because `BLOCK 0` waits forever.
-pub(crate) fn block_ms(wait: Duration) -> Option<u64> {
-    Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)).filter(|wait| *wait > 0)
-}
-
-/// Fails if an `EREAD` reply reports a start position past the end of its stream or partition. Positions come from
-/// earlier replies, so this happens only if the database was restored or replaced.
-pub(crate) fn check_not_ahead(reply: &Value, next: &[(Bytes, u64)]) -> Result<(), ClientError> {
-    let Some((name, end)) = read_ahead(reply)?.into_iter().next() else { return Ok(()) };
-    let next = next.iter().find(|(it, _)| *it == name).map_or(end, |(_, at)| *at);
-    Err(ClientError::Ahead { name: String::from_utf8_lossy(&name).into_owned(), next, end })
 }
 
 /// Converts the next positions from an earlier reply to the `FROM` clause of `EREAD PARTITIONS`.
-pub(crate) fn partition_positions(
+fn partition_positions(
     positions: impl IntoIterator<Item = (impl AsRef<[u8]>, u64)>,
 ) -> Result<FollowFrom<PartitionSelector>, ClientError> {
     let entries = positions.into_iter().map(|(name, at)| {

@@ -1,15 +1,14 @@
 //! Builders for `ESCAN` and `EPSCAN` requests.
 
 use sierradb_protocol::command::{EPScan, EScan};
-use sierradb_protocol::reply::{EventBatch, RowBatch, TaggedBatch};
+use sierradb_protocol::reply::{EventBatch, RowBatch};
 use sierradb_protocol::{
-    Command, ErrorCode, FieldList, PartitionSelector, Quoted, Range, RangeEnd, RangeStart,
-    StreamId, parse_number,
+    Command, FieldList, PartitionSelector, Quoted, Range, RangeEnd, RangeStart, StreamId,
+    parse_number,
 };
 use uuid::Uuid;
 
-use crate::low_level::any_command::SierraAnyCommandExt;
-use crate::low_level::commands::SierraAsyncClientExt;
+use super::commands::SierraAsyncClientExt;
 use crate::base::error::ClientError;
 
 /// The start of a scan. Convert it from a `u64`, or from a string that holds a number or `-` for the first event.
@@ -40,7 +39,7 @@ pub struct EPScanRequest<'c, C: ?Sized> {
 }
 
 impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
-    pub(crate) fn new(client: &'c C, stream_id: &str, start: ScanStart) -> Self {
+    pub(super) fn new(client: &'c C, stream_id: &str, start: ScanStart) -> Self {
         let stream_id = stream_id.to_owned();
         let end = RangeEnd::Last;
         Self { client, stream_id, start, end, is_reversed: false, partition_key: None, count: None }
@@ -86,15 +85,16 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
         Ok(EventBatch::read(&reply)?)
     }
 
-    /// Sends the request like [`execute`](Self::execute), but the page also includes each event's tags, whether each
-    /// event is erased, and the number of trimmed events.
+    /// Sends the request with `FIELDS`, and returns one page that has only these fields of each event. This is faster
+    /// than [`execute`](Self::execute).
     ///
     /// # Errors
     ///
     /// Fails in the same cases as `execute`.
-    pub async fn execute_tagged(self) -> Result<TaggedBatch, ClientError> {
+    pub async fn execute_fields(self, fields: FieldList) -> Result<RowBatch, ClientError> {
         let client = self.client;
-        Ok(TaggedBatch::read(&client.run(Command::EScan(self.into_scan()?)).await?)?)
+        let scan = EScan { fields: Some(fields), ..self.into_scan()? };
+        Ok(RowBatch::read(&client.run(Command::EScan(scan)).await?, fields)?)
     }
 
     fn into_scan(self) -> Result<EScan, ClientError> {
@@ -109,34 +109,8 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EScanRequest<'c, C> {
     }
 }
 
-impl<C: SierraAnyCommandExt + ?Sized> EScanRequest<'_, C> {
-    /// Sends the request with `FIELDS`, and returns one page that has only these fields of each event. This is faster
-    /// than [`execute`](Self::execute).
-    ///
-    /// A server before 0.6.0 rejects `FIELDS`. The client then repeats the scan without it and selects the fields
-    /// itself, which costs a second round trip.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an argument is invalid, the server rejects the request, or the connection fails.
-    pub async fn execute_fields(self, fields: FieldList) -> Result<RowBatch, ClientError> {
-        let client = self.client;
-        let scan = self.into_scan()?;
-        let request = Command::EScan(EScan { fields: Some(fields), ..scan.clone() });
-        match client.run_any(request).await {
-            Ok(reply) => return Ok(RowBatch::read(&reply, fields)?),
-            // An older server rejects `FIELDS`, so retry without it. If a different argument was invalid, the retry
-            // fails with the same error.
-            Err(error) if error.code() == Some(ErrorCode::InvalidArg) => {}
-            Err(error) => return Err(error),
-        }
-        let reply = client.run(Command::EScan(scan)).await?;
-        Ok(RowBatch::read_maps(&reply, fields)?)
-    }
-}
-
 impl<'c, C: SierraAsyncClientExt + ?Sized> EPScanRequest<'c, C> {
-    pub(crate) fn new(client: &'c C, partition: PartitionSelector, start: ScanStart) -> Self {
+    pub(super) fn new(client: &'c C, partition: PartitionSelector, start: ScanStart) -> Self {
         Self { client, partition, start, end: RangeEnd::Last, is_reversed: false, count: None }
     }
 
@@ -170,17 +144,6 @@ impl<'c, C: SierraAsyncClientExt + ?Sized> EPScanRequest<'c, C> {
     pub async fn execute(self) -> Result<EventBatch, ClientError> {
         let client = self.client;
         Ok(EventBatch::read(&client.run(Command::EPScan(self.into_scan()?)).await?)?)
-    }
-
-    /// Sends the request like [`execute`](Self::execute), but the page also includes each event's tags, whether each
-    /// event is erased, and the number of trimmed events.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as `execute`.
-    pub async fn execute_tagged(self) -> Result<TaggedBatch, ClientError> {
-        let client = self.client;
-        Ok(TaggedBatch::read(&client.run(Command::EPScan(self.into_scan()?)).await?)?)
     }
 
     fn into_scan(self) -> Result<EPScan, ClientError> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sierradb_protocol::command::{EPSub, ERead, ESub, FollowFrom, PushKind, ReadSources};
 use sierradb_protocol::reply::{Event, PulledEvents};
 use sierradb_protocol::{
-    Command, Filter, KeyRule, PartitionId, PartitionItem, PartitionSelector, PartitionSet, StreamId,
+    Command, KeyRule, PartitionId, PartitionItem, PartitionSelector, PartitionSet, StreamId,
 };
 
 use crate::base::error::ClientError;
@@ -14,13 +14,13 @@ use crate::base::error::ClientError;
 /// A subscription request, and the next position to deliver in each of its streams or partitions. `request.from` keeps
 /// the original start position.
 #[derive(Debug, Clone)]
-pub(crate) enum Positions {
+pub(super) enum Positions {
     Streams { request: ESub, next: BTreeMap<StreamId, u64> },
-    Partitions { request: EPSub, filter: Filter, next: BTreeMap<PartitionId, u64> },
+    Partitions { request: EPSub, next: BTreeMap<PartitionId, u64> },
 }
 
 impl Positions {
-    pub(crate) fn for_streams(request: ESub) -> Result<Self, ClientError> {
+    pub(super) fn for_streams(request: ESub) -> Result<Self, ClientError> {
         // Positions are tracked by stream id, so a stream id that is listed twice must have the same partition key both
         // times. The client does not know which `KeyRule` the server derives default keys with, so it checks both
         // rules.
@@ -40,44 +40,38 @@ impl Positions {
         Ok(Self::Streams { request, next })
     }
 
-    pub(crate) fn for_partitions(request: EPSub, filter: Filter) -> Self {
-        Self::Partitions { request, filter, next: BTreeMap::new() }
+    pub(super) fn for_partitions(request: EPSub) -> Self {
+        Self::Partitions { request, next: BTreeMap::new() }
     }
 
     /// Returns a read that resolves "latest" to fixed positions, or `None` if all start positions are known. Without
     /// fixed positions, a resumed subscription would start later than the original subscription and skip events.
-    pub(crate) fn start_request(&self) -> Option<Command> {
-        let count = Some(0);
-        match self {
-            Self::Streams { request, next } => {
-                let is_known = |id: &StreamId| next.contains_key(id);
-                let is_open = request.from.otherwise().is_none()
-                    && request.sources.iter().any(|source| !is_known(&source.stream_id));
+    pub(super) fn start_request(&self) -> Option<Command> {
+        let read = match self {
+            Self::Streams { request: ESub { sources, from, .. }, next } => {
+                let is_open = from.otherwise().is_none()
+                    && sources.iter().any(|source| !next.contains_key(&source.stream_id));
                 is_open.then(|| {
-                    let sources = ReadSources::Streams {
-                        sources: request.sources.clone(),
-                        from: request.from.clone(),
-                    };
-                    Command::ERead(ERead { count, ..ERead::new(sources) })
+                    ERead::new(ReadSources::Streams {
+                        sources: sources.clone(),
+                        from: from.clone(),
+                    })
                 })
             }
-            Self::Partitions { request, filter, next } => {
-                let is_open = request.from.otherwise().is_none() && next.is_empty();
-                is_open.then(|| {
-                    let sources = ReadSources::Partitions {
-                        partitions: request.partitions.clone(),
-                        from: request.from.clone(),
-                    };
+            Self::Partitions { request, next } => {
+                (request.from.otherwise().is_none() && next.is_empty()).then(|| {
+                    let EPSub { partitions, from, filter, .. } = request.clone();
                     // The user may have permission to read partitions only with this filter.
-                    Command::ERead(ERead { filter: filter.clone(), count, ..ERead::new(sources) })
+                    ERead { filter, ..ERead::new(ReadSources::Partitions { partitions, from }) }
                 })
             }
-        }
+        };
+        read.map(|read| Command::ERead(ERead { count: Some(0), ..read }))
     }
 
     /// Stores the start position of each stream or partition from `answer`, the reply to the `EREAD` request that
     /// `Self::start_request` built.
-    pub(crate) fn apply_start_reply(&mut self, answer: &PulledEvents) {
+    pub(super) fn apply_start_reply(&mut self, answer: &PulledEvents) {
         for (name, position) in &answer.next {
             match self {
                 Self::Streams { next, .. } => {
@@ -97,7 +91,7 @@ impl Positions {
     /// Returns an error if the subscription starts past the end of a stream or partition. `ends` lists the sources that
     /// the server reported as too short, with their end positions. A default start position shared by several sources
     /// causes no error, because some of those sources may simply have fewer events.
-    pub(crate) fn past_end_error(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
+    pub(super) fn past_end_error(&self, ends: &[(Bytes, u64)]) -> Option<ClientError> {
         let ahead =
             ends.iter().find_map(|(name, end)| Some((name, *end, self.explicit_start(name)?)));
         ahead.map(|(name, end, next)| {
@@ -126,7 +120,7 @@ impl Positions {
     }
 
     /// Advances the position past `event`. Returns false if the event was already delivered.
-    pub(crate) fn advance(&mut self, event: &Event) -> bool {
+    pub(super) fn advance(&mut self, event: &Event) -> bool {
         match self {
             Self::Streams { next, .. } => {
                 let Ok(id) = StreamId::from_bytes(event.stream_id.clone()) else { return true };
@@ -141,7 +135,7 @@ impl Positions {
 
     /// Returns the request that subscribes from the current positions. It uses `PUSH event`, because the `redis` crate
     /// mistakes a `subscribe` push for the reply to the request in flight.
-    pub(crate) fn subscribe_command(&self) -> Command {
+    pub(super) fn subscribe_command(&self) -> Command {
         let push = PushKind::Event;
         match self {
             Self::Streams { request, next } => {
@@ -149,12 +143,12 @@ impl Positions {
                 let from = resume_from(&request.from, entries.collect());
                 Command::ESub(ESub { from, push, ..request.clone() })
             }
-            Self::Partitions { request, filter, next } => {
+            Self::Partitions { request, next } => {
                 let entries = next.iter().map(|(id, at)| (PartitionSelector::Id(*id), *at));
                 // If a partition has several entries, the server uses the last one.
                 let entries = request.from.entries().iter().copied().chain(entries);
                 let from = resume_from(&request.from, entries.collect());
-                Command::EPSub(EPSub { from, push, filter: filter.clone(), ..request.clone() })
+                Command::EPSub(EPSub { from, push, ..request.clone() })
             }
         }
     }
@@ -191,24 +185,18 @@ mod tests {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();
         match Command::from_args(&words).expect(line) {
             Command::ESub(request) => Positions::for_streams(request).expect("one key each"),
-            Command::EPSub(request) => Positions::for_partitions(request.clone(), request.filter),
+            Command::EPSub(request) => Positions::for_partitions(request),
             other => panic!("{other:?}"),
         }
     }
 
     fn event(stream: &'static str, version: u64, partition: u16, sequence: u64) -> Event {
         Event {
-            event_id: uuid::Uuid::nil(),
-            partition_key: uuid::Uuid::nil(),
             partition_id: PartitionId::new(partition),
-            transaction_id: uuid::Uuid::nil(),
             partition_sequence: sequence,
             stream_version: version,
-            timestamp_ms: 0,
             stream_id: stream.into(),
-            event_name: "E".into(),
-            metadata: "".into(),
-            payload: "".into(),
+            ..Event::default()
         }
     }
 
@@ -264,7 +252,7 @@ mod tests {
         let question = streams.start_request().expect("nobody knows yet");
         assert_eq!(words(&question), "EREAD STREAMS a b FROM LATEST COUNT 0");
         let next = vec![("a".into(), 7), ("b".into(), 0)];
-        streams.apply_start_reply(&PulledEvents { events: vec![], next });
+        streams.apply_start_reply(&PulledEvents { next, ..PulledEvents::default() });
         assert_eq!(streams.start_request(), None);
         assert_eq!(
             words(&streams.subscribe_command()),
@@ -272,7 +260,10 @@ mod tests {
         );
         let mut partitions = parsed("EPSUB 1,2");
         assert!(partitions.start_request().is_some());
-        partitions.apply_start_reply(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
+        partitions.apply_start_reply(&PulledEvents {
+            next: vec![("1".into(), 4)],
+            ..PulledEvents::default()
+        });
         assert_eq!(words(&partitions.subscribe_command()), "EPSUB 1,2 FROM MAP 1=4 PUSH event");
     }
 
@@ -281,7 +272,10 @@ mod tests {
         let mut positions = parsed("EPSUB 1 PREFIX order- OR TAG t");
         let question = words(&positions.start_request().expect("it starts at the latest event"));
         assert!(question.contains("PREFIX order- OR TAG t"), "{question}");
-        positions.apply_start_reply(&PulledEvents { events: vec![], next: vec![("1".into(), 4)] });
+        positions.apply_start_reply(&PulledEvents {
+            next: vec![("1".into(), 4)],
+            ..PulledEvents::default()
+        });
         assert!(positions.advance(&event("order-7", 0, 1, 9)));
         let again = "EPSUB 1 FROM MAP 1=10 PUSH event PREFIX order- OR TAG t";
         assert_eq!(words(&positions.subscribe_command()), again);

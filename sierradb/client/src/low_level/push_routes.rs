@@ -5,28 +5,19 @@
 //! has been processed; it then waits in an unclaimed queue.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use redis::{PushInfo, PushKind};
-use sierradb_protocol::reply::{Frame, TrimmedFrame, read_frame_erased, read_frame_tags};
+use sierradb_protocol::reply::Frame;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
+use crate::base::sync::lock;
 use crate::connection::convert;
-
-/// A subscription push frame, paired with the tags and the erased flag of the event that it carries.
-pub(crate) type TaggedFrame = (Frame, EventExtras);
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct EventExtras {
-    pub(crate) tags: Vec<Bytes>,
-    pub(crate) is_erased: bool,
-}
 
 /// Maps subscription ids to their frame queues. Clones share the table.
 #[derive(Debug, Clone)]
-pub(crate) struct PushRoutes {
+pub(super) struct PushRoutes {
     capacity: usize,
     table: Arc<Mutex<Table>>,
 }
@@ -34,7 +25,7 @@ pub(crate) struct PushRoutes {
 /// The push handler of a connection. Dropping it closes all subscription queues, because after a failed write the
 /// `redis` crate drops its push handler without sending a disconnection push.
 #[derive(Debug)]
-pub(crate) struct PushHandler(pub(crate) PushRoutes);
+pub(super) struct PushHandler(pub(super) PushRoutes);
 
 impl Drop for PushHandler {
     fn drop(&mut self) {
@@ -52,9 +43,9 @@ struct Table {
 #[derive(Debug)]
 struct Route {
     /// The sending half of the queue, or `None` once the queue is closed.
-    sender: Option<mpsc::Sender<TaggedFrame>>,
+    sender: Option<mpsc::Sender<Frame>>,
     /// The receiving half of the queue, or `None` once the subscription has taken it with `take_queue`.
-    unclaimed: Option<mpsc::Receiver<TaggedFrame>>,
+    unclaimed: Option<mpsc::Receiver<Frame>>,
     /// The total number of skipped events that `trimmed` frames have reported. These frames are summed instead of
     /// queued, because the subscription window does not limit their number.
     trimmed: u64,
@@ -62,14 +53,14 @@ struct Route {
 
 impl PushRoutes {
     /// Creates a table whose queues hold `capacity` frames each, plus the frame that ends the subscription.
-    pub(crate) fn new(capacity: usize) -> Self {
+    pub(super) fn new(capacity: usize) -> Self {
         Self { capacity: capacity.saturating_add(1), table: Arc::default() }
     }
 
     /// Takes the queue of a subscription, including the frames that have already arrived. If the connection is closed,
     /// the queue ends after those frames.
-    pub(crate) fn take_queue(&self, id: Uuid) -> Option<mpsc::Receiver<TaggedFrame>> {
-        let mut table = self.lock();
+    pub(super) fn take_queue(&self, id: Uuid) -> Option<mpsc::Receiver<Frame>> {
+        let mut table = lock(&self.table);
         let is_closed = table.is_closed;
         let route = table.by_id.entry(id).or_insert_with(|| Route::new(self.capacity));
         if is_closed {
@@ -78,16 +69,16 @@ impl PushRoutes {
         route.unclaimed.take()
     }
 
-    pub(crate) fn trimmed_count(&self, id: Uuid) -> u64 {
-        self.lock().by_id.get(&id).map_or(0, |route| route.trimmed)
+    pub(super) fn trimmed_count(&self, id: Uuid) -> u64 {
+        lock(&self.table).by_id.get(&id).map_or(0, |route| route.trimmed)
     }
 
-    pub(crate) fn remove(&self, id: Uuid) {
-        self.lock().by_id.remove(&id);
+    pub(super) fn remove(&self, id: Uuid) {
+        lock(&self.table).by_id.remove(&id);
     }
 
     /// Routes a push to the queue of its subscription. A disconnection push closes all queues.
-    pub(crate) fn push(&self, info: PushInfo) {
+    pub(super) fn push(&self, info: PushInfo) {
         let PushInfo { kind, data } = info;
         if kind == PushKind::Disconnection {
             return self.close();
@@ -95,26 +86,21 @@ impl PushRoutes {
         let Ok(value) = convert::from_redis_value(redis::Value::Push { kind, data }) else {
             return;
         };
-        if let Ok(Some(frame)) = TrimmedFrame::read(&value) {
-            let mut table = self.lock();
-            let entry = table.by_id.entry(frame.subscription_id);
-            let route = entry.or_insert_with(|| Route::new(self.capacity));
-            let counts = frame.counts.iter().map(|(_, count)| *count);
-            route.trimmed = counts.fold(route.trimmed, u64::saturating_add);
-            return;
-        }
-        let Ok(is_erased) = read_frame_erased(&value) else { return };
-        let (Ok(frame), Ok(tags)) = (Frame::read(&value), read_frame_tags(&value)) else { return };
+        let Ok(frame) = Frame::read(&value) else { return };
         let id = match &frame {
             Frame::Subscribed { .. } => return,
             Frame::Event { subscription_id, .. }
+            | Frame::Trimmed { subscription_id, .. }
             | Frame::Ahead { subscription_id, .. }
             | Frame::Ended { subscription_id, .. } => *subscription_id,
         };
-        let mut table = self.lock();
+        let mut table = lock(&self.table);
         let route = table.by_id.entry(id).or_insert_with(|| Route::new(self.capacity));
-        let extras = EventExtras { tags, is_erased };
-        let sent = route.sender.as_ref().map(|sender| sender.try_send((frame, extras)));
+        if let Frame::Trimmed { counts, .. } = frame {
+            route.trimmed = counts.iter().map(|it| it.1).fold(route.trimmed, u64::saturating_add);
+            return;
+        }
+        let sent = route.sender.as_ref().map(|sender| sender.try_send(frame));
         // A full queue means that the server exceeded the window. Close the queue rather than leave a silent gap. If
         // the receiver was dropped, keep the entry, or the next frame would create a new queue.
         if let Some(Err(mpsc::error::TrySendError::Full(_))) = sent {
@@ -122,19 +108,15 @@ impl PushRoutes {
         }
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.lock().is_closed
+    pub(super) fn is_closed(&self) -> bool {
+        lock(&self.table).is_closed
     }
 
     /// Closes all queues, because the connection was lost or abandoned.
-    pub(crate) fn close(&self) {
-        let mut table = self.lock();
+    pub(super) fn close(&self) {
+        let mut table = lock(&self.table);
         table.is_closed = true;
         table.by_id.values_mut().for_each(|route| route.sender = None);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,7 +143,7 @@ mod tests {
         let id = Uuid::from_u128(1);
         routes.push(end_frame(id));
         let mut queue = routes.take_queue(id).unwrap();
-        assert!(matches!(queue.try_recv(), Ok((Frame::Ended { .. }, _))));
+        assert!(matches!(queue.try_recv(), Ok(Frame::Ended { .. })));
         assert!(routes.take_queue(id).is_none(), "a queue is claimed once");
         routes.remove(id);
         assert!(routes.take_queue(id).is_some());
@@ -203,6 +185,6 @@ mod tests {
         let routes = PushRoutes::new(1);
         routes.push(PushInfo { kind: PushKind::Invalidate, data: vec![redis::Value::Nil] });
         routes.push(PushInfo { kind: PushKind::Other("end".into()), data: vec![] });
-        assert!(routes.lock().by_id.is_empty());
+        assert!(lock(&routes.table).by_id.is_empty());
     }
 }

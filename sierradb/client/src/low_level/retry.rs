@@ -1,20 +1,18 @@
-//! Prepares a request for retries: assigns missing event ids, and determines how long a read may block.
+//! Prepares a request for retries: assigns missing event ids, and judges the errors of its attempts.
 
-use std::time::Duration;
-
-use sierradb_protocol::command::{EWrite, Flag, Properties};
+use sierradb_protocol::command::{EWrite, Flag};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{Command, ErrorCode, Key};
 
 use crate::base::error::ClientError;
-use crate::base::limits::REMOVAL_TIMEOUT;
 use crate::base::system::new_event_id;
+use crate::connection::send::{Reason, SendError};
 
 /// Gives ids to the events that `command` appends, so that the server recognizes a retry.
 ///
 /// Each generated id embeds a hint of the event's partition. The client does not know how the server derives partition
 /// keys from stream ids, so it assumes the `whole-name` key rule. A wrong hint only makes `EGET` slower.
-pub(crate) fn with_event_ids(mut command: Command) -> Command {
+pub(super) fn with_event_ids(mut command: Command) -> Command {
     match &mut command {
         Command::EAppend(append) => {
             let stream = &append.event.stream_id;
@@ -51,35 +49,49 @@ fn assign_ids(write: &mut EWrite) {
 ///
 /// Returns false for `EGROUP`, because `spec` returns the parent command's entry, which lacks `Flag::Write`. Every
 /// `EGROUP` subcommand is safe to retry, and the application needs the last error, such as `NOTFOUND` for a lost lease.
-pub(crate) fn is_append(command: &Command) -> bool {
+pub(super) fn is_append(command: &Command) -> bool {
     command.spec().flags.contains(&Flag::Write)
 }
 
 /// Returns true if `error` proves that neither this attempt nor an earlier one has stored the append.
-pub(crate) fn proves_not_stored(command: &Command, error: &ClientError) -> bool {
+pub(super) fn proves_not_stored(command: &Command, error: &ClientError) -> bool {
     match error.code() {
         Some(ErrorCode::WrongVer | ErrorCode::DupEvent) => true,
-        // During an upgrade, a new leader that runs an older release rejects `EWRITE` with `INVALIDARG`, although the
-        // previous leader may have stored an earlier attempt. So this error proves nothing for `EWRITE`.
+        // During an upgrade, a new leader that runs an older release can reject an option of `EWRITE` with `INVALIDARG`,
+        // although the previous leader may have stored an earlier attempt. So this error proves nothing for `EWRITE`.
         Some(ErrorCode::InvalidArg) => !matches!(command, Command::EWrite(_)),
         _ => false,
     }
 }
 
-/// Returns how long the server may wait for events, or work on a removal, before it replies.
-pub(crate) fn blocking_time(command: &Command) -> Option<Duration> {
-    let Properties { block_ms, is_long_running, .. } = Properties::of(command);
-    if is_long_running {
-        return Some(REMOVAL_TIMEOUT);
+/// Returns true if the client retries a request, or resumes a subscription, after this error.
+pub(super) fn is_transient(error: &ClientError) -> bool {
+    match error.code() {
+        Some(code) => {
+            matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
+        }
+        None => error.is_retryable(),
     }
-    block_ms.map(|wait| if wait == 0 { Duration::MAX } else { Duration::from_millis(wait) })
+}
+
+/// Returns the error of a request's last attempt.
+pub(super) fn last_error(failed: SendError) -> ClientError {
+    match failed.reason {
+        Reason::Failed(last) | Reason::TimedOut { last, .. } => *last.error,
+        Reason::NoConnection | Reason::Closed => {
+            unreachable!("a `SierraClient` has no limit of connections, and is never closed")
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use sierradb_protocol::id::uuid_to_partition_hash;
 
     use super::*;
+    use crate::connection::convert::blocking_time;
 
     fn parsed(line: &str) -> Command {
         let words: Vec<_> = line.split(' ').map(|word| word.to_owned().into()).collect();

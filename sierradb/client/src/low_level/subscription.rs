@@ -16,25 +16,29 @@
 
 mod manager;
 
+use std::convert::Infallible;
 use std::num::NonZeroU32;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Cmd};
 use sierradb_protocol::command::{EAck, EUnsub};
-use sierradb_protocol::reply::{Event, Frame, TaggedEvent};
-use sierradb_protocol::{Command, Value};
+use sierradb_protocol::reply::{Event, Frame};
+use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use uuid::Uuid;
 
-use crate::low_level::client::SierraClient;
-use crate::connection::convert;
+use super::client::SierraClient;
+use super::limits::SUBSCRIPTION_WINDOW;
+use super::positions::Positions;
+use super::push_routes::{PushHandler, PushRoutes};
+use super::retry::{is_transient, last_error};
 use crate::base::error::ClientError;
-use crate::base::limits::SUBSCRIPTION_WINDOW;
-use crate::low_level::positions::Positions;
-use crate::low_level::push_routes::{PushHandler, PushRoutes, TaggedFrame};
-use crate::base::system::Backoff;
+use crate::base::sync::BoxFuture;
+use crate::connection::convert::encode_command;
+use crate::connection::failover::{Cause, Failure};
+use crate::connection::pool::Link;
+use crate::connection::send::{Attempt, Reason, SendOptions};
 
 /// Creates subscriptions that share one connection. Get one from [`SierraClient::subscription_manager`].
 #[derive(Debug, Clone)]
@@ -52,7 +56,7 @@ struct SubscriptionHub {
 
 #[derive(Clone)]
 struct PushConnection {
-    connection: MultiplexedConnection,
+    link: Arc<Link>,
     routes: PushRoutes,
 }
 
@@ -74,12 +78,12 @@ pub struct Subscription {
     trimmed: u64,
 }
 
-type SubscribeFuture = Pin<Box<dyn Future<Output = Result<ServerFeed, ClientError>> + Send>>;
+type SubscribeFuture = BoxFuture<'static, Result<ServerFeed, ClientError>>;
 
 /// One server-side subscription on one connection. A reconnect replaces it.
 struct ServerFeed {
     id: Uuid,
-    frames: mpsc::Receiver<TaggedFrame>,
+    frames: mpsc::Receiver<Frame>,
     pushes: PushConnection,
     /// The cursor of the last event taken from the queue.
     last: Option<u64>,
@@ -89,7 +93,7 @@ struct ServerFeed {
     acking: Option<(u64, AckFuture)>,
 }
 
-type AckFuture = Pin<Box<dyn Future<Output = Result<Value, ClientError>> + Send>>;
+type AckFuture = BoxFuture<'static, Result<Value, ClientError>>;
 
 /// An event delivered by a [`Subscription`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +107,7 @@ pub struct SierraMessage {
 
 impl SubscriptionHub {
     /// Returns the shared connection, and reconnects first if it is closed.
-    async fn connection(&self) -> Result<PushConnection, ClientError> {
+    async fn connection(&self, attempt: Attempt) -> Result<PushConnection, Reason> {
         let mut current = self.connection.lock().await;
         if let Some(lane) = current.as_ref().filter(|lane| !lane.routes.is_closed()) {
             return Ok(lane.clone());
@@ -113,39 +117,40 @@ impl SubscriptionHub {
         let sink = Arc::new(PushHandler(routes.clone()));
         let push = move |info| {
             sink.0.push(info);
-            Ok(())
+            Ok::<_, Infallible>(())
         };
-        let connection = self.client.open_with_pushes(push).await?;
-        Ok(current.insert(PushConnection { connection, routes }).clone())
+        let config = AsyncConnectionConfig::new().set_push_sender(push);
+        let link = self.client.connections.open(attempt, config).await?;
+        Ok(current.insert(PushConnection { link, routes }).clone())
     }
 
     /// Subscribes, and retries transient errors until the client's retry period ends.
     async fn subscribe(&self, command: Command) -> Result<ServerFeed, ClientError> {
-        let mut attempts = Backoff::new(self.client.retry_period());
-        loop {
-            let error = match self.try_subscribe(&command).await {
-                Ok(feed) => return Ok(feed),
-                Err(error) => error,
-            };
-            if !error.is_transient() || !attempts.wait_for_retry().await {
-                return Err(error);
-            }
-        }
+        let words = encode_command(&command);
+        let subscribe = |attempt| self.try_subscribe(&words, attempt);
+        self.client.connections.retry(SendOptions::default(), subscribe).await.map_err(last_error)
     }
 
-    async fn try_subscribe(&self, command: &Command) -> Result<ServerFeed, ClientError> {
-        let mut pushes = self.connection().await?;
-        let reply = match convert::send_command(&mut pushes.connection, command).await {
-            Err(error @ ClientError::Connection(_)) => {
+    async fn try_subscribe(&self, words: &Cmd, attempt: Attempt) -> Result<ServerFeed, Reason> {
+        let pushes = self.connection(attempt).await?;
+        let reply = self.client.connections.exchange(&pushes.link, words).await;
+        let reply = reply.inspect_err(|failure| {
+            if matches!(*failure.error, ClientError::Connection(_)) {
                 pushes.routes.close();
-                return Err(error);
             }
-            reply => reply?,
-        };
-        let id = reply.uuid()?;
-        let frames = pushes.routes.take_queue(id);
-        let frames = frames.ok_or_else(|| reply.unexpected("an unused subscription id"))?;
+        })?;
+        let claimed = reply.uuid().and_then(|id| {
+            let frames = pushes.routes.take_queue(id);
+            Ok((id, frames.ok_or_else(|| reply.unexpected("an unused subscription id"))?))
+        });
+        let (id, frames) = claimed.map_err(|error| Failure::new(Cause::Final, error.into()))?;
         Ok(ServerFeed { id, frames, pushes, last: None, unacknowledged: 0, acking: None })
+    }
+
+    /// Sends a request about a subscription. It is not retried, because the subscription ends with its connection.
+    async fn send(&self, link: &Link, command: Command) -> Result<Value, ClientError> {
+        let reply = self.client.connections.exchange(link, &encode_command(&command)).await;
+        reply.map_err(|failure| *failure.error)
     }
 }
 
@@ -168,44 +173,32 @@ impl Subscription {
     ///   again, the subscription waits until the source reaches that position.
     /// - Returns [`ClientError::OtherDatabase`] if it reconnects and finds that the database was restored or replaced.
     pub async fn next_message(&mut self) -> Result<Option<SierraMessage>, ClientError> {
-        let cursor = self.delivered;
-        Ok(Some(SierraMessage { cursor, event: self.next_event().await?.event }))
-    }
-
-    /// Waits for the next event and returns it with its tags. Otherwise it works like
-    /// [`next_message`](Self::next_message), and it is cancel safe too.
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`next_message`](Self::next_message).
-    pub async fn next_event(&mut self) -> Result<TaggedEvent, ClientError> {
         loop {
             self.ack_at_half_window().await?;
             let feed = self.ensure_feed().await?;
             match feed.frames.recv().await {
-                Some((Frame::Event { cursor, event, .. }, extras)) => {
+                Some(Frame::Event { cursor, event, .. }) => {
                     feed.last = Some(cursor);
                     feed.unacknowledged += 1;
                     if self.positions.advance(&event) {
+                        let message = SierraMessage { cursor: self.delivered, event: *event };
                         self.delivered += 1;
-                        let mut event = TaggedEvent::new(*event, extras.tags);
-                        event.is_erased = extras.is_erased;
-                        return Ok(event);
+                        return Ok(Some(message));
                     }
                 }
-                Some((Frame::Ended { code, text, .. }, _)) => {
+                Some(Frame::Ended { code, text, .. }) => {
                     self.end_feed();
                     let ended = ClientError::Refused { code, text };
-                    if !ended.is_transient() {
+                    if !is_transient(&ended) {
                         return Err(ended);
                     }
                 }
-                Some((Frame::Ahead { ends, .. }, _)) => {
+                Some(Frame::Ahead { ends, .. }) => {
                     if let Some(error) = self.positions.past_end_error(&ends) {
                         return Err(error);
                     }
                 }
-                Some((Frame::Subscribed { .. }, _)) => {}
+                Some(Frame::Subscribed { .. } | Frame::Trimmed { .. }) => {}
                 None => self.drop_connection(),
             }
         }
@@ -254,17 +247,19 @@ impl Subscription {
         while let Some(feed) = &mut self.feed
             && let Some(last) = feed.last
         {
-            let (id, mut connection) = (feed.id, feed.pushes.connection.clone());
+            let (id, hub, link) = (feed.id, Arc::clone(&self.hub), Arc::clone(&feed.pushes.link));
             let (cursor, acking) = feed.acking.get_or_insert_with(|| {
                 let command = Command::EAck(EAck { subscription_id: id, cursor: last });
-                (last, Box::pin(async move { run(&mut connection, command).await }))
+                (last, Box::pin(async move { hub.send(&link, command).await }))
             });
             let (cursor, outcome) = (*cursor, acking.await);
             feed.acking = None;
             match outcome {
                 // The positions are tracked locally, so the next connection resumes after the last delivered event.
                 Err(ClientError::Connection(_)) => self.drop_connection(),
-                Err(error) if !error.is_transient() && !error.is_unknown_subscription() => {
+                Err(error)
+                    if !is_transient(&error) && error.code() != Some(ErrorCode::NotFound) =>
+                {
                     return Err(error);
                 }
                 // If the server ended the subscription, the end frame is queued after the events still to be delivered.
@@ -285,9 +280,10 @@ impl Subscription {
     ///
     /// Fails if the server rejects the request or the connection fails.
     pub async fn unsubscribe(mut self) -> Result<(), ClientError> {
-        let Some(feed) = &mut self.feed else { return Ok(()) };
+        let Some(feed) = &self.feed else { return Ok(()) };
         let end = Command::EUnsub(EUnsub { subscription_id: feed.id });
-        run(&mut feed.pushes.connection, end).await?;
+        let (hub, link) = (Arc::clone(&self.hub), Arc::clone(&feed.pushes.link));
+        hub.send(&link, end).await?;
         // The server sends no frames after its reply, so the queue can be removed.
         self.end_feed();
         Ok(())
@@ -317,16 +313,17 @@ impl Drop for Subscription {
         if feed.is_none() && coming.is_none() {
             return;
         }
+        let hub = Arc::clone(&self.hub);
         self.hub.runtime.spawn(async move {
             let coming = async { coming?.await.ok() };
             let feed = match feed {
                 Some(feed) => Some(feed),
                 None => coming.await,
             };
-            let Some(mut feed) = feed else { return };
+            let Some(feed) = feed else { return };
             let end = Command::EUnsub(EUnsub { subscription_id: feed.id });
             // A failure means that the connection is closed, which also ends the subscription.
-            drop(run(&mut feed.pushes.connection, end).await);
+            drop(hub.send(&feed.pushes.link, end).await);
             feed.pushes.routes.remove(feed.id);
         });
     }
@@ -347,11 +344,4 @@ impl std::fmt::Debug for Subscription {
         shown.field("positions", &self.positions).field("handed_out", &self.delivered);
         shown.finish_non_exhaustive()
     }
-}
-
-async fn run(
-    connection: &mut MultiplexedConnection,
-    command: Command,
-) -> Result<Value, ClientError> {
-    convert::send_command(connection, &command).await
 }

@@ -1,4 +1,5 @@
-//! The commands for erasure, retention and the cluster, in their async and blocking forms.
+//! The commands for erasure, retention and the cluster.
+#![expect(clippy::missing_errors_doc, reason = "the comment of `Admin` covers all of its calls")]
 
 use sierradb_protocol::command::{ECluster, EErasure, ERetain, ErasureCursor, RetentionRule};
 use sierradb_protocol::reply::{
@@ -10,14 +11,14 @@ use uuid::Uuid;
 
 use super::erase;
 use super::error::Error;
-use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
-use crate::connection::convert;
-use crate::low_level::retry::blocking_time;
+use super::session::KeyedSession;
+use crate::connection::convert::{blocking_time, encode_command, words};
+use crate::connection::send::{ConnectionKind, SendOptions};
 
 /// The commands for erasure, retention and the cluster, which need the permission `@admin`.
 ///
-/// Erasures and trims use the key of a [keyed](super::Store::keyed) store. All calls are retried, and a change may have
-/// been applied despite [`Error::Unavailable`].
+/// Erasures and trims use the key of a [keyed](super::Store::keyed) store. A call fails if the server refuses it or
+/// stays unavailable. All calls are retried, and a change may have been applied despite [`Error::Unavailable`].
 #[derive(Debug, Clone)]
 pub struct Admin(pub(super) KeyedSession);
 
@@ -26,123 +27,102 @@ impl Admin {
         let block = blocking_time(&command).unwrap_or_default();
         let options =
             SendOptions { channel: ConnectionKind::Dedicated, block, ..SendOptions::default() };
-        self.0.session.send(convert::encode_command(&command), options).await
+        self.0.session.send(encode_command(&command), options).await
     }
 
     async fn run_cluster_command(&self, command: ECluster) -> Result<Value, Error> {
         self.run(Command::ECluster(command)).await
     }
-}
 
-/// Defines each method for both forms of `Admin`.
-macro_rules! commands {
-    ($($(#[$doc:meta])* fn $name:ident(&$this:ident $(, $argument:ident: $type:ty)*) -> $reply:ty $body:block)*) => {
-        impl Admin {$(
-            $(#[$doc])*
-            ///
-            /// # Errors
-            ///
-            /// Fails if the server refuses the request or stays unavailable.
-            pub async fn $name(&$this $(, $argument: $type)*) -> Result<$reply, Error> $body
-        )*}
-
-        impl crate::blocking::Admin {$(
-            $(#[$doc])*
-            ///
-            /// # Errors
-            ///
-            /// Fails if the server refuses the request or stays unavailable.
-            pub fn $name(&self $(, $argument: $type)*) -> Result<$reply, Error> {
-                self.runtime.block_on(self.inner.$name($($argument),*))
-            }
-        )*}
-    };
-}
-
-commands! {
     /// Permanently erases the payload, metadata and tags of 1 to 1,000 events. The reason is stored for good, so it must
     /// not contain personal data. The reply tells whether the erasure is complete. For a whole stream, use
     /// [`Store::erase`](super::Store::erase).
-    fn erase_events(&self, ids: &[Uuid], reason: Option<&str>) -> Erased {
+    pub async fn erase_events(&self, ids: &[Uuid], reason: Option<&str>) -> Result<Erased, Error> {
         let ids: Vec<_> = ids.iter().map(Uuid::to_string).collect();
         erase::send(&self.0, words!["EERASE", ids], None, reason).await
     }
 
     /// Returns a page of the events of all keys that have a tag, including trimmed ones. Start with the default cursor.
-    fn find_tagged(&self, tag: &str, cursor: ErasureCursor) -> TagPage {
+    pub async fn find_tagged(&self, tag: &str, cursor: ErasureCursor) -> Result<TagPage, Error> {
         Ok(TagPage::read(&self.run(EErasure::Find { tag: tag.to_owned(), cursor }.into()).await?)?)
     }
 
     /// Returns a page of the history of erasures. Start with the default cursor.
-    fn erasures(&self, cursor: ErasureCursor) -> ErasurePage {
+    pub async fn erasures(&self, cursor: ErasureCursor) -> Result<ErasurePage, Error> {
         Ok(ErasurePage::read(&self.run(EErasure::List(cursor).into()).await?)?)
     }
 
     /// Trims the events before a version, and returns the stream's first version.
-    fn trim(&self, stream: &str, before: u64) -> u64 {
+    pub async fn trim(&self, stream: &str, before: u64) -> Result<u64, Error> {
         let words = words!["ETRIM", stream, "BEFORE", before, self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Like `trim`, even if a consumer group has not processed the events, or conditions may need their tags.
-    fn force_trim(&self, stream: &str, before: u64) -> u64 {
+    pub async fn force_trim(&self, stream: &str, before: u64) -> Result<u64, Error> {
         let words = words!["ETRIM", stream, "BEFORE", before, "FORCE", self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Restores the trimmed events whose grace period has not ended, and returns the stream's first version.
-    fn undo_trim(&self, stream: &str) -> u64 {
+    pub async fn undo_trim(&self, stream: &str) -> Result<u64, Error> {
         let words = words!["ETRIM", stream, "UNDO", self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Creates or replaces the retention rule for a prefix of streams.
-    fn set_retention(&self, rule: RetentionRule) -> () {
+    pub async fn set_retention(&self, rule: RetentionRule) -> Result<(), Error> {
         self.run(ERetain::Set(rule).into()).await.map(drop)
     }
 
     /// Counts the events that a rule would trim, without saving it.
-    fn estimate_retention(&self, rule: RetentionRule) -> RetentionEstimate {
+    pub async fn estimate_retention(
+        &self,
+        rule: RetentionRule,
+    ) -> Result<RetentionEstimate, Error> {
         Ok(RetentionEstimate::read(&self.run(ERetain::DryRun(rule).into()).await?)?)
     }
 
     /// Returns the retention rules, sorted by prefix.
-    fn retention_rules(&self) -> Vec<ListedRule> {
+    pub async fn retention_rules(&self) -> Result<Vec<ListedRule>, Error> {
         Ok(ListedRule::read_all(&self.run(ERetain::List.into()).await?)?)
     }
 
     /// Deletes a retention rule. [`Error::NotFound`] can also mean that an attempt whose reply was lost has deleted it.
-    fn delete_retention(&self, prefix: &str) -> () {
+    pub async fn delete_retention(&self, prefix: &str) -> Result<(), Error> {
         self.run(ERetain::Delete(prefix.to_owned()).into()).await.map(drop)
     }
 
     /// Deletes a retention rule, and restores the trimmed events of its streams whose grace period has not ended.
-    fn undo_retention(&self, prefix: &str) -> () {
+    pub async fn undo_retention(&self, prefix: &str) -> Result<(), Error> {
         self.run(ERetain::Undo(prefix.to_owned()).into()).await.map(drop)
     }
 
     /// Returns the health of the cluster, as the node in use sees it.
-    fn cluster_status(&self) -> ClusterStatus {
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
         Ok(ClusterStatus::read(&self.run_cluster_command(ECluster::Status).await?)?)
     }
 
     /// Returns the nodes of the cluster.
-    fn nodes(&self) -> Vec<ClusterNode> {
+    pub async fn nodes(&self) -> Result<Vec<ClusterNode>, Error> {
         Ok(read_each(&self.run_cluster_command(ECluster::Nodes).await?, ClusterNode::read)?)
     }
 
     /// Returns the leader of each bucket.
-    fn leaders(&self) -> Vec<BucketLeader> {
+    pub async fn leaders(&self) -> Result<Vec<BucketLeader>, Error> {
         Ok(read_each(&self.run_cluster_command(ECluster::Leaders).await?, BucketLeader::read)?)
     }
 
     /// Returns the replicas of each bucket.
-    fn buckets(&self) -> Vec<BucketState> {
-        Ok(read_each(&self.run_cluster_command(ECluster::Partitions(None)).await?, BucketState::read)?)
+    pub async fn buckets(&self) -> Result<Vec<BucketState>, Error> {
+        Ok(read_each(
+            &self.run_cluster_command(ECluster::Partitions(None)).await?,
+            BucketState::read,
+        )?)
     }
 
     /// Makes a node the leader of a bucket, and waits until it leads.
-    fn transfer_leader(&self, bucket: u16, node: u16) -> () {
+    pub async fn transfer_leader(&self, bucket: u16, node: u16) -> Result<(), Error> {
         self.run_cluster_command(ECluster::Transfer { bucket, node }).await.map(drop)
     }
 }

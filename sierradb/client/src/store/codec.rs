@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 
-use super::error::{BoxError, Error};
+use super::error::Error;
 use super::event_types::EventTypes;
 use super::limits::WARNING_SUBJECTS_MAX;
-use super::session::lock;
+use crate::base::error::BoxError;
+use crate::base::sync::lock;
 
 /// Converts the data of events to payloads and back. Implement it to change the format.
 ///
@@ -37,8 +38,11 @@ pub trait Codec<E>: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the aliases and upgrades. An error fails `connect`.
-    #[doc(hidden)]
+    /// Returns the aliases and upgrades. A codec that wraps another one should return those of the inner codec.
+    ///
+    /// # Errors
+    ///
+    /// An error fails `connect`.
     fn event_types(&self) -> Result<EventTypes, BoxError> {
         Ok(EventTypes::default())
     }

@@ -19,10 +19,10 @@ use super::event::{Event, RawEvent};
 use super::group::warn_if_narrow;
 use super::handler::{HandlerError, HandlerFuture, WorkerContext, failure_delay};
 use super::limits::{ACK_INTERVAL, WORKER_BLOCK_TIME};
+use crate::base::sync::lock;
+use crate::base::system::{self, Stopwatch, milliseconds};
+use crate::connection::convert::words;
 use crate::connection::router::Target;
-use super::session::{lock, words};
-use crate::low_level::group::milliseconds;
-use crate::base::system::{self, Stopwatch};
 
 /// Decodes events, and passes them to the application's handler.
 pub(super) type Handler = Arc<dyn Fn(Vec<RawEvent>) -> Result<HandlerFuture, Error> + Send + Sync>;

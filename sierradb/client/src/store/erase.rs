@@ -7,12 +7,14 @@ use sierradb_protocol::{ErrorCode, EventField, FieldList};
 
 use super::error::Error;
 use super::limits::{PAGE_EVENTS, POLL_INTERVAL};
-use crate::connection::router::Target;
-use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
+use super::session::KeyedSession;
+use super::snapshot_format::{EVENT_NAME, snapshot_stream};
 use super::snapshots::{is_key_mismatch, other_scope};
 use crate::base::limits::REMOVAL_TIMEOUT;
-use crate::store::snapshot_format::{EVENT_NAME, snapshot_stream};
 use crate::base::system::{self, Backoff};
+use crate::connection::convert::words;
+use crate::connection::router::Target;
+use crate::connection::send::{ConnectionKind, SendOptions};
 
 const FIELDS: FieldList =
     FieldList::new(EventField::StreamVersion).with(EventField::EventName).with(EventField::EventId);

@@ -1,15 +1,14 @@
-//! The errors of a store, and their translation from the errors of its client.
+//! The errors of a store, and their translation from the failures of requests.
 
 use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{CurrentVersion, ErrorCode, ExpectedVersion};
 
 use crate::base::error::ClientError;
+use crate::connection::failover::{Cause, Failure, is_certificate_alert};
+use crate::connection::send::Reason;
 
 /// Continues the server's refusal of a write whose streams have different keys.
 const KEY_RULE_ADVICE: &str = ". Choose single if one write must span streams and one leader is enough, and otherwise the default. The rule is permanent: see sierradb/docs/guide/keys.md";
-
-/// Any error of the application, such as one of a [`Codec`](super::Codec).
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An error of a [`Store`](super::Store). `message` is for people, and `code` is the server's, if it sent one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -83,7 +82,7 @@ impl Error {
         }
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
         Self::Invalid { message: message.into(), code: None }
     }
 
@@ -91,17 +90,17 @@ impl Error {
         Self::Unavailable { message: message.into(), code: None }
     }
 
-    pub(crate) fn closed() -> Self {
+    pub(super) fn closed() -> Self {
         Self::Closed { message: "the store is closed".into() }
     }
 
     /// Ends a `wait` that got no answer. [`Self::waiting_for`] completes it.
-    pub(crate) fn silent_wait() -> Self {
+    pub(super) fn silent_wait() -> Self {
         Self::WaitTimeout { message: String::new(), stream: String::new() }
     }
 
     /// Says what a [`Self::silent_wait`] was waiting for, and returns other errors unchanged.
-    pub(crate) fn waiting_for(self, stream: &str, message: impl FnOnce() -> String) -> Self {
+    pub(super) fn waiting_for(self, stream: &str, message: impl FnOnce() -> String) -> Self {
         match self {
             Self::WaitTimeout { message: old, .. } if old.is_empty() => {
                 Self::WaitTimeout { message: message(), stream: stream.to_owned() }
@@ -110,7 +109,7 @@ impl Error {
         }
     }
 
-    pub(crate) fn wrong_version(
+    pub(super) fn wrong_version(
         message: String,
         stream: &str,
         expected: ExpectedVersion,
@@ -120,7 +119,7 @@ impl Error {
         Self::Conflict { message, stream, expected, actual, sequence: None, already_exists: false }
     }
 
-    pub(crate) fn failed_condition(message: String, sequence: Option<u64>) -> Self {
+    pub(super) fn failed_condition(message: String, sequence: Option<u64>) -> Self {
         Self::Conflict {
             message,
             stream: None,
@@ -132,7 +131,7 @@ impl Error {
     }
 
     /// Replaces the server's message, which quotes the filter. Its tags can be personal data.
-    pub(crate) fn already_exists(sequence: Option<u64>) -> Self {
+    pub(super) fn already_exists(sequence: Option<u64>) -> Self {
         let message = "an event that require_none forbids already exists".into();
         Self::Conflict {
             message,
@@ -145,53 +144,56 @@ impl Error {
     }
 
     /// Reports that the write `id` may be stored despite this error.
-    pub(crate) fn into_unknown(self, id: &str) -> Self {
+    pub(super) fn into_unknown(self, id: &str) -> Self {
         let message =
             format!("the write may have been stored ({self}): repeat it with the id {id:?}");
         Self::OutcomeUnknown { message, code: self.code(), id: Some(id.to_owned()) }
     }
 
-    /// Translates a failure to connect.
-    pub(crate) fn from_connect_error(error: ClientError) -> Self {
-        match error {
-            // The `redis` crate reports a failed TLS handshake as an I/O error.
-            ClientError::Connection(error)
-                if error.to_string().contains("invalid peer certificate") =>
-            {
-                let message =
-                    format!("the server is not trusted ({error}): check the CA and the host name");
-                Self::Denied { message, code: None }
+    pub(super) fn from_reason(reason: Reason) -> Self {
+        match reason {
+            Reason::Failed(failure) => Self::from_failure(failure),
+            Reason::TimedOut { timeout, last, refusal } => {
+                let last = Self::from_failure(last);
+                let mut message = format!("the request failed for {timeout:?}: {last}");
+                if let Some(refusal) = refusal {
+                    message += &format!("; at another attempt, {}", Self::from_failure(refusal));
+                }
+                Self::Unavailable { message, code: last.code() }
             }
-            ClientError::Connection(error) if is_certificate_alert(&error.to_string()) => {
-                let message = format!(
+            Reason::NoConnection => Self::unavailable(
+                "all connections stayed busy: follow or wait in fewer places at once",
+            ),
+            Reason::Closed => Self::closed(),
+        }
+    }
+
+    fn from_failure(Failure { cause, error }: Failure) -> Self {
+        let denied = |message| Self::Denied { message, code: None };
+        let unknown = |message| Self::OutcomeUnknown { message, code: None, id: None };
+        let is_node_full = error.is_node_full();
+        match *error {
+            ClientError::Connection(error) => match cause {
+                Cause::Certificate if is_certificate_alert(&error) => denied(format!(
                     "the server does not trust this client ({error}): check its certificate"
-                );
-                Self::Denied { message, code: None }
-            }
-            ClientError::Connection(error) => {
-                Self::unavailable(format!("failed to connect: {error}"))
-            }
-            ClientError::Refused { code: ErrorCode::Err, text }
-                if text.starts_with("max number of clients") =>
-            {
-                Self::Unavailable { message: text, code: Some(ErrorCode::Err) }
+                )),
+                Cause::Certificate => denied(format!(
+                    "the server is not trusted ({error}): check the CA and the host name"
+                )),
+                Cause::Silent | Cause::Frozen { .. } => unknown(error.to_string()),
+                _ if cause.was_sent() => unknown(format!("the server did not reply: {error}")),
+                _ => Self::unavailable(format!("failed to connect: {error}")),
+            },
+            ClientError::Reply(error) if cause.was_sent() => unknown(Self::from(error).to_string()),
+            ClientError::Refused { code, text } if is_node_full => {
+                Self::Unavailable { message: text, code: Some(code) }
             }
             ClientError::Refused { code, text } => Self::from_error_reply(code, text),
-            ClientError::OtherDatabase { .. } => {
+            error @ ClientError::OtherDatabase { .. } => {
                 Self::DatabaseChanged { message: error.to_string() }
             }
             other => Self::invalid(other.to_string()),
         }
-    }
-
-    /// Translates the failure of a request that may have reached the server.
-    pub(crate) fn from_request_error(error: ClientError) -> Self {
-        let message = match error {
-            ClientError::Connection(error) => format!("the server did not reply: {error}"),
-            ClientError::Reply(error) => Self::from(error).to_string(),
-            other => return Self::from_connect_error(other),
-        };
-        Self::OutcomeUnknown { message, code: None, id: None }
     }
 
     fn from_error_reply(word: ErrorCode, message: String) -> Self {
@@ -230,15 +232,11 @@ impl Error {
         }
     }
 
-    pub(crate) fn is_temporary(&self) -> bool {
-        matches!(self, Self::Unavailable { .. } | Self::OutcomeUnknown { .. })
-    }
-
     /// Returns true if this proves that an earlier attempt of a write was not stored, and never will be.
     ///
     /// The server checks ids before conditions, so a conflict rules out a stored attempt. A delayed attempt can still
     /// succeed if the stream has yet to reach the expected version.
-    pub(crate) fn proves_not_stored(&self) -> bool {
+    pub(super) fn proves_not_stored(&self) -> bool {
         if let Self::Conflict {
             expected: Some(expected),
             actual: Some(CurrentVersion::Current(actual)),
@@ -268,13 +266,6 @@ fn parse_wrong_version(text: &str) -> Option<Error> {
     let (_, stream) = rest.split_once(" and stream id ")?;
     let expected = ExpectedVersion::from_word(expected.as_bytes())?;
     Some(Error::wrong_version(text.to_owned(), stream, expected, actual.parse().ok().into()))
-}
-
-/// Returns whether an error is a TLS alert about the client's certificate.
-fn is_certificate_alert(error: &str) -> bool {
-    error.split_once("received fatal alert: ").is_some_and(|(_, alert)| {
-        ["Certificate", "UnknownCA", "DecryptError"].iter().any(|it| alert.contains(it))
-    })
 }
 
 #[cfg(test)]

@@ -7,15 +7,10 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use sierradb_protocol::reply::TaggedEvent;
-use sierradb_protocol::{PartitionId, Position, Selector};
+use sierradb_protocol::{PartitionId, Position, Selector, reply};
 use uuid::Uuid;
 
-use super::Store;
-use super::codec::decode_error;
-use super::error::{BoxError, Error};
-use super::warnings::Warning;
-use crate::store::snapshot_format as snapshot;
+use super::snapshot_format::{EVENT_NAME, STREAM_PREFIX};
 
 pub(super) const NOTICE_TYPE: &str = "sierradb.erased";
 pub(super) const NOTICE_PREFIX: &str = "sierradb.erased.";
@@ -57,14 +52,13 @@ pub struct Event<E> {
 pub(super) type RawEvent = Event<Bytes>;
 
 impl RawEvent {
-    pub(super) fn new(stored: TaggedEvent) -> Self {
-        let erased_ids = erased_ids(&stored);
-        let TaggedEvent { event, tags, is_erased, .. } = stored;
+    pub(super) fn new(event: reply::Event) -> Self {
+        let (erased_ids, is_erased) = (erased_ids(&event), event.is_erased);
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         Self {
             data: (!is_erased).then_some(event.payload),
             event_type: text(&event.event_name),
-            tags: tags.iter().map(text).collect(),
+            tags: event.tags.iter().map(text).collect(),
             id: event.event_id,
             stream: text(&event.stream_id),
             version: event.stream_version,
@@ -73,80 +67,37 @@ impl RawEvent {
             time: SystemTime::UNIX_EPOCH + Duration::from_millis(event.timestamp_ms),
             is_erased,
             erased_ids,
-            position: None,
+            position: event.position,
             delivery: None,
             metadata: event.metadata,
         }
     }
 
-    pub(super) fn from_non_snapshot(stored: TaggedEvent) -> Option<Self> {
-        let is_snapshot = stored.event_name == snapshot::EVENT_NAME
-            && stored.stream_id.starts_with(snapshot::STREAM_PREFIX.as_bytes());
+    pub(super) fn from_non_snapshot(stored: reply::Event) -> Option<Self> {
+        let is_snapshot = stored.event_name == EVENT_NAME
+            && stored.stream_id.starts_with(STREAM_PREFIX.as_bytes());
         (!is_snapshot).then(|| Self::new(stored))
     }
 }
 
 /// Reads the payload `{"event_ids":["…"]}` of a notice, also without the feature `json`.
-fn erased_ids(event: &TaggedEvent) -> Vec<Uuid> {
+fn erased_ids(event: &reply::Event) -> Vec<Uuid> {
     if !is_notice(&event.stream_id, &event.event_name) {
         return Vec::new();
     }
     event.payload.split(|it| *it == b'"').filter_map(|it| Uuid::try_parse_ascii(it).ok()).collect()
 }
 
-fn is_notice(stream: &[u8], event_type: &[u8]) -> bool {
+pub(super) fn is_notice(stream: &[u8], event_type: &[u8]) -> bool {
     // Permissions protect only the streams of notices. Any writer can use their type.
     event_type == NOTICE_TYPE.as_bytes() && stream.starts_with(NOTICE_PREFIX.as_bytes())
-}
-
-/// Returns the data of a payload, and its current type if that is not the stored one.
-pub(super) fn decode_payload<E>(
-    store: &Store<E>,
-    stream: &str,
-    stored: &str,
-    payload: Option<&[u8]>,
-) -> Result<(Option<E>, Option<String>), BoxError> {
-    let (codec, types) = (&store.codec, &store.scope.session.types);
-    if is_notice(stream.as_bytes(), stored.as_bytes()) {
-        return Ok((payload.map_or(Ok(None), |it| codec.inner.decode_notice(it))?, None));
-    }
-    let data = payload.map_or(Ok(None), |it| codec.inner.decode(stored, it))?;
-    let name = types.upgraded(stored);
-    let alias = data.as_ref().and_then(|data| codec.resolve_alias(types, name, data));
-    Ok((data, alias.or_else(|| (name != stored).then(|| name.to_owned()))))
-}
-
-pub(super) fn decode<E>(store: &Store<E>, events: Vec<RawEvent>) -> Result<Vec<Event<E>>, Error> {
-    let mut decoded = Vec::with_capacity(events.len());
-    for raw in events {
-        let (data, current) =
-            decode_payload(store, &raw.stream, &raw.event_type, raw.data.as_deref())
-                .map_err(|error| decode_error(&raw.stream, raw.version, &error))?;
-        decoded.push(Event {
-            data,
-            event_type: current.unwrap_or(raw.event_type),
-            tags: raw.tags,
-            id: raw.id,
-            stream: raw.stream,
-            version: raw.version,
-            partition: raw.partition,
-            sequence: raw.sequence,
-            time: raw.time,
-            is_erased: raw.is_erased,
-            erased_ids: raw.erased_ids,
-            position: raw.position,
-            delivery: raw.delivery,
-            metadata: raw.metadata,
-        });
-    }
-    Ok(decoded)
 }
 
 /// An event to append, with tags or metadata.
 #[derive(Debug, Clone)]
 pub struct NewEvent<E> {
-    data: E,
-    tags: Vec<String>,
+    pub(super) data: E,
+    pub(super) tags: Vec<String>,
     pub(super) metadata: Metadata,
 }
 
@@ -182,7 +133,7 @@ pub(super) struct Metadata {
 
 #[cfg(not(feature = "json"))]
 impl Metadata {
-    fn encode(self, _call: &Self) -> Result<Vec<u8>, Error> {
+    pub(super) fn encode(self, _call: &Self) -> Result<Vec<u8>, super::error::Error> {
         Ok(Vec::new())
     }
 
@@ -204,43 +155,5 @@ impl EncodedEvent {
     pub(super) fn matches(&self, selector: &Selector) -> bool {
         let has_tag = |tag: &[u8]| self.tags.iter().any(|it| it.as_bytes() == tag);
         selector.matches(self.stream.as_bytes(), self.event_type.as_bytes(), has_tag)
-    }
-}
-
-/// Encodes events, and shows each to `inspect` together with its data.
-pub(super) fn encode<E>(
-    store: &Store<E>,
-    stream: &str,
-    events: impl IntoIterator<Item: Into<NewEvent<E>>>,
-    call: &Metadata,
-    inspect: impl Fn(&E, &EncodedEvent),
-) -> Result<Vec<EncodedEvent>, Error> {
-    let mut encoded = Vec::new();
-    for event in events {
-        let NewEvent { data, tags, metadata } = event.into();
-        let (event_type, payload) = (store.codec.inner.encode(&data))
-            .map_err(|error| Error::invalid(format!("failed to encode an event: {error}")))?;
-        let metadata = metadata.encode(call)?;
-        let event = EncodedEvent { stream: stream.to_owned(), event_type, payload, metadata, tags };
-        inspect(&data, &event);
-        encoded.push(event);
-    }
-    Ok(encoded)
-}
-
-/// Warns if an event comes back unequal, for a reason that the codec cannot see, such as a skipped field.
-pub(super) fn warn_if_altered<E: PartialEq>(store: &Store<E>, data: &E, event: &EncodedEvent) {
-    let (session, event_type) = (&store.scope.session, event.event_type.as_str());
-    // The codec of a program that only writes may leave `decode` unimplemented, so only an enum's is asked.
-    if session.types.known.is_some()
-        && session.types.upgraded(event_type) == event_type
-        && let Ok(Some(decoded)) = store.codec.inner.decode(event_type, &event.payload)
-        && decoded != *data
-        && session.warnings.is_first(Warning::AlteredEvent, event_type)
-    {
-        tracing::warn!(
-            event_type,
-            "an event will be read back with other data: check its skipped fields and untagged enums"
-        );
     }
 }

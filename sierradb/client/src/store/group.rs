@@ -12,20 +12,22 @@ use redis::ToRedisArgs;
 use sierradb_protocol::reply::{GroupInfo, ParkedStream};
 use sierradb_protocol::{Filter, PartitionId, Position, Value};
 
-use super::Store;
 use super::consumer::{self, Handler, HandlerInput};
 use super::error::Error;
-use super::event::{self, Event};
+use super::event::Event;
 use super::filter;
+use super::handle::Store;
 use super::handler::HandlerError;
 use super::limits::{ACK_INTERVAL, PARKED_LIST_MAX, READ_BLOCK_TIME, SEEK_ATTEMPTS_MAX};
-use crate::connection::router::Target;
-use super::session::{BoxFuture, SendOptions, Session, words};
+use super::session::Session;
 use super::warnings::Warning;
 use super::worker::{Worker, WorkerOptions};
 use super::write::Receipt;
-use crate::low_level::group::milliseconds;
-use crate::base::system::{self, Stopwatch};
+use crate::base::sync::BoxFuture;
+use crate::base::system::{self, Stopwatch, milliseconds};
+use crate::connection::convert::words;
+use crate::connection::router::Target;
+use crate::connection::send::SendOptions;
 
 /// Parts of the server's refusals.
 const OTHER_ARGUMENTS: &str = "exists with other arguments";
@@ -136,8 +138,7 @@ impl<E> Group<E> {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let store = self.store.clone();
-        let handler: Handler =
-            Arc::new(move |events| Ok(Box::pin(handler(event::decode(&store, events)?))));
+        let handler: Handler = Arc::new(move |events| Ok(Box::pin(handler(store.decode(events)?))));
         Worker::start(&self.store.scope.session, &self.name, options, |context| {
             Box::pin(consumer::run(context, portion, Arc::clone(&handler)))
         })
@@ -352,9 +353,9 @@ pub enum Start {
     Sequences(BTreeMap<PartitionId, u64>),
     /// Where it is. Only a seek accepts this.
     Current,
-    /// At the first event of each partition with this time or a later one. It needs SierraDB 0.8.0.
+    /// At the first event of each partition with this time or a later one.
     Time(SystemTime),
-    /// After the event with this position. It needs SierraDB 0.8.0.
+    /// After the event with this position.
     After(Position),
     /// Where it is, but back at the oldest parked event of each partition. Later events of those partitions are delivered
     /// again. Only a seek accepts this.

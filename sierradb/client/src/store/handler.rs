@@ -14,14 +14,16 @@ use redis::Cmd;
 use sierradb_protocol::Value;
 use tracing::{Instrument, Span};
 
-use super::error::{BoxError, Error};
+use super::error::Error;
 use super::event::RawEvent;
-use crate::connection::failover::doubled;
 use super::limits::{ABANDONED_HANDLERS_MAX, FAIL_DELAY_MAX, FAIL_DELAY_MIN, POLL_INTERVAL};
-use crate::connection::router::Target;
-use super::session::{BoxFuture, ConnectionKind, SendOptions, Session};
+use super::session::Session;
 use super::worker::Worker;
-use crate::base::system::{self, Stopwatch, with_timeout};
+use crate::base::error::BoxError;
+use crate::base::sync::BoxFuture;
+use crate::base::system::{self, Stopwatch, doubled, with_timeout};
+use crate::connection::router::Target;
+use crate::connection::send::{ConnectionKind, SendOptions};
 
 tokio::task_local! {
     static CURRENT_CALL: Arc<Call>;
@@ -100,7 +102,7 @@ impl WorkerContext {
         target: Target<'_>,
         block: Duration,
     ) -> Result<Value, Error> {
-        let channel = ConnectionKind::Worker(self.worker.stop_signal());
+        let channel = ConnectionKind::Unlimited(Some(self.worker.stop_signal()));
         let how = SendOptions { target, channel, block, ..SendOptions::default() };
         self.worker.health().watch(self.session.send(words, how)).await
     }

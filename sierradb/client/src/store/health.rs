@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::error::Error;
 use super::limits::{BLOCKING_POLL_MIN, HEALTHY_REQUEST_MAX};
-use super::session::lock;
+use crate::base::sync::lock;
 use crate::base::system::Stopwatch;
 
 #[derive(Debug, Default)]

@@ -13,9 +13,9 @@ use serde_json::Error;
 use serde_json::de::SliceRead;
 
 use super::codec::Codec;
-use super::error::BoxError;
 use super::event::NOTICE_TYPE;
 use super::event_types::EventTypes;
+use crate::base::error::BoxError;
 pub(super) use integers::LargeIntegers;
 use shape::Shape;
 

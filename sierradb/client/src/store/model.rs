@@ -1,19 +1,25 @@
 //! Computes the state of a stream page by page, from its start or from a snapshot.
 
-use sierradb_protocol::ExpectedVersion;
-use sierradb_protocol::reply::RowBatch;
+use bytes::Bytes;
+use sierradb_protocol::reply::{ReplyError, RowBatch};
+use sierradb_protocol::{EventField, ExpectedVersion, FieldList};
 
-use super::Store;
 use super::codec::{decode_error, without_content};
-use super::error::{BoxError, Error};
-use super::event::decode_payload;
+use super::error::Error;
+use super::handle::Store;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
 use super::scan::scan;
 use super::session::KeyedSession;
+use super::snapshot_format::LastEvent;
 use super::snapshots::{Snapshot, Snapshots, other_scope};
 use super::warnings::Warning;
-use crate::low_level::load::LoadedEvent;
-use crate::store::snapshot_format::{FIELDS, LastEvent, events_with_ids};
+use crate::base::error::BoxError;
+
+/// The fields that a load needs.
+const FIELDS: FieldList = FieldList::new(EventField::StreamVersion)
+    .with(EventField::EventName)
+    .with(EventField::Payload)
+    .with(EventField::EventId);
 
 /// Computes a state `S` from the data of a stream's events. A model can be a `const`.
 #[derive(Debug)]
@@ -168,14 +174,14 @@ impl<S, E> Model<S, E> {
         }
         while let Some(event) = replay.next().await? {
             let event_type = String::from_utf8_lossy(&event.event_name);
-            state = match self.erased {
-                _ if !event.is_erased => self
-                    .apply(store, state, stream, &event_type, &event.payload)
-                    .map_err(|error| decode_error(stream, event.stream_version, &error))?,
-                Some(erased) => erased(state, replay.erased_type(&event_type)),
-                None => {
+            state = match (&event.payload, self.erased) {
+                (Some(payload), _) => self
+                    .apply(store, state, stream, &event_type, payload)
+                    .map_err(|error| decode_error(stream, event.place.stream_version, &error))?,
+                (None, Some(erased)) => erased(state, replay.erased_type(&event_type)),
+                (None, None) => {
                     let advice = "give the model an `erased` function, ";
-                    return Err(replay.erased_error(event.stream_version, advice));
+                    return Err(replay.erased_error(event.place.stream_version, advice));
                 }
             };
         }
@@ -190,7 +196,7 @@ impl<S, E> Model<S, E> {
         event_type: &str,
         payload: &[u8],
     ) -> Result<S, BoxError> {
-        let (data, _) = decode_payload(store, stream, event_type, Some(payload))?;
+        let (data, _) = store.decode_payload(stream, event_type, Some(payload))?;
         let data = data.ok_or_else(|| format!("it has the unknown type {event_type:?}"))?;
         Ok((self.evolve)(state, data))
     }
@@ -204,7 +210,7 @@ struct Replay<'a> {
     schema: Option<&'static str>,
     /// The reason why the user may not use the snapshots.
     denied: Option<String>,
-    page: std::vec::IntoIter<(LastEvent, LoadedEvent)>,
+    page: std::vec::IntoIter<LoadedEvent>,
     has_more: bool,
     last: Option<LastEvent>,
     applied: u64,
@@ -233,10 +239,10 @@ impl<'a> Replay<'a> {
         let last = snapshot.last;
         let page = self.scan(last.stream_version, 1).await?;
         let (has_more, is_trimmed) = (page.has_more, page.trimmed > 0);
-        let mut page = events_with_ids(page)?.into_iter();
+        let mut page = LoadedEvent::from_page(page)?.into_iter();
         let belongs = is_trimmed
-            || page.next().is_some_and(|(found, event)| {
-                found == last && (!event.is_erased || snapshot.may_end_erased)
+            || page.next().is_some_and(|event| {
+                event.place == last && (event.payload.is_some() || snapshot.may_end_erased)
             });
         if belongs {
             (self.page, self.has_more, self.last) = (page, has_more, Some(last));
@@ -247,10 +253,10 @@ impl<'a> Replay<'a> {
     async fn next(&mut self) -> Result<Option<LoadedEvent>, Error> {
         while self.page.len() == 0 && self.has_more {
             let page = self.scan(self.last.map_or(0, |it| it.stream_version + 1), 0).await?;
-            (self.has_more, self.page) = (page.has_more, events_with_ids(page)?.into_iter());
+            (self.has_more, self.page) = (page.has_more, LoadedEvent::from_page(page)?.into_iter());
         }
-        let Some((last, event)) = self.page.next() else { return Ok(None) };
-        (self.last, self.applied) = (Some(last), self.applied + 1);
+        let Some(event) = self.page.next() else { return Ok(None) };
+        (self.last, self.applied) = (Some(event.place), self.applied + 1);
         Ok(Some(event))
     }
 
@@ -258,10 +264,10 @@ impl<'a> Replay<'a> {
         let page = scan(self.scope, self.stream, first, PAGE_EVENTS, FIELDS).await?;
         if page.trimmed > trimmed_max {
             // An erasure of the stream also removes the snapshot that covered the trimmed events.
-            let events = events_with_ids(page)?;
+            let events = LoadedEvent::from_page(page)?;
             return Err(match events.first() {
-                Some((_, first)) if events.iter().all(|(_, it)| it.is_erased) => {
-                    self.erased_error(first.stream_version, "")
+                Some(first) if events.iter().all(|it| it.payload.is_none()) => {
+                    self.erased_error(first.place.stream_version, "")
                 }
                 _ => self.trimmed_error(),
             });
@@ -306,5 +312,30 @@ impl<'a> Replay<'a> {
             "stream {stream:?} has trimmed events, and {missing}: {remedy}, or use read to get the remaining events"
         );
         Error::Removed { message, stream, is_trimmed: true }
+    }
+}
+
+/// The [`FIELDS`] of one event.
+struct LoadedEvent {
+    place: LastEvent,
+    event_name: Bytes,
+    /// It is `None` if the event is erased.
+    payload: Option<Bytes>,
+}
+
+impl LoadedEvent {
+    fn from_page(page: RowBatch) -> Result<Vec<Self>, ReplyError> {
+        let missing = |field: EventField| ReplyError::Missing { name: field.name() };
+        let events = page.rows.into_iter().map(|row| {
+            let stream_version =
+                row.stream_version.ok_or_else(|| missing(EventField::StreamVersion))?;
+            let event_id = row.event_id.ok_or_else(|| missing(EventField::EventId))?;
+            Ok(Self {
+                place: LastEvent { stream_version, event_id },
+                event_name: row.event_name.ok_or_else(|| missing(EventField::EventName))?,
+                payload: row.payload,
+            })
+        });
+        events.collect()
     }
 }

@@ -4,14 +4,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redis::IntoConnectionInfo;
 use uuid::Uuid;
 
 use super::error::Error;
 use super::event::{Metadata, RawEvent};
-use crate::connection::pool::Pool;
-use crate::connection::transport::Endpoint;
-use crate::low_level::client::node_info;
+use super::limits::{ATTEMPTS_PER_TIMEOUT, CONNECT_LIMIT_MIN};
+use crate::base::error::ClientError;
 use crate::base::limits::RETRY_FOR;
+use crate::connection::failover::is_unavailable;
+use crate::connection::send::{Connections, RetryPolicy};
+use crate::connection::transport::{TLS_FEATURE_MISSING, TransportOptions};
 
 const DEFAULT_PORT: u16 = 9090;
 /// An invalid address is never quoted, because it can contain a password.
@@ -26,8 +29,7 @@ pub struct Options {
     pub(super) timeout: Duration,
     pub(super) route: Option<bool>,
     pub(super) hooks: Hooks,
-    #[cfg(feature = "tls")]
-    tls: crate::connection::tls::Certificates,
+    transport: TransportOptions,
 }
 
 #[derive(Clone, Default)]
@@ -49,8 +51,7 @@ impl Options {
             timeout: RETRY_FOR,
             route: None,
             hooks: Hooks::default(),
-            #[cfg(feature = "tls")]
-            tls: crate::connection::tls::Certificates::default(),
+            transport: TransportOptions::default(),
         }
     }
 
@@ -85,7 +86,7 @@ impl Options {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn trust(mut self, authorities: impl Into<Vec<u8>>) -> Self {
-        self.tls.authorities = Some(authorities.into());
+        self.transport.tls.authorities = Some(authorities.into());
         self
     }
 
@@ -93,12 +94,12 @@ impl Options {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn certificate(mut self, chain: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
-        self.tls.own =
-            Some(redis::ClientTlsConfig { client_cert: chain.into(), client_key: key.into() });
+        self.transport.tls.own =
+            Some(crate::connection::tls::OwnCertificate { chain: chain.into(), key: key.into() });
         self
     }
 
-    pub(super) fn build_pool(&self) -> Result<Pool, Error> {
+    pub(super) fn connections(&self) -> Result<Connections, Error> {
         if self.timeout.is_zero() {
             return Err(Error::invalid("the timeout must be more than zero"));
         }
@@ -107,40 +108,28 @@ impl Options {
                 "there is no address: pass at least one, such as 127.0.0.1:9090",
             ));
         }
-        let mut endpoints = Vec::new();
-        #[cfg(feature = "tls")]
-        let mut connector = None;
-        for address in &self.addresses {
-            let info = node_info(&self.url(address)?).map_err(|_| Error::invalid(BAD_ADDRESS))?;
-            #[cfg(feature = "tls")]
-            let is_tls = matches!(info.addr(), redis::ConnectionAddr::TcpTls { .. });
-            #[cfg(feature = "tls")]
-            if is_tls && connector.is_none() {
-                let invalid = |error| Error::invalid(format!("a certificate is invalid: {error}"));
-                connector = Some(self.tls.connector().map_err(invalid)?);
-            }
-            endpoints.push(Endpoint {
-                info,
-                #[cfg(feature = "tls")]
-                tls: connector.clone().filter(|_| is_tls),
-            });
-        }
-        Ok(Pool::new(endpoints, self.database_id))
+        let parse = |address: &String| {
+            self.url(address)?.into_connection_info().map_err(|_| Error::invalid(BAD_ADDRESS))
+        };
+        let nodes = self.addresses.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        let endpoints = self.transport.endpoints(&nodes).map_err(Error::invalid)?;
+        let policy = RetryPolicy {
+            timeout: self.timeout,
+            counts_first_attempt: true,
+            connect_limit: CONNECT_LIMIT_MIN,
+            silence_limit: self.timeout / ATTEMPTS_PER_TIMEOUT,
+            probes: true,
+            // A write whose reply cannot be decoded may be stored, and a retry finds that out.
+            is_temporary: |error| is_unavailable(error) || matches!(error, ClientError::Reply(_)),
+        };
+        Ok(Connections::new(endpoints, self.database_id, policy))
     }
 
     fn url(&self, address: &str) -> Result<String, Error> {
-        #[cfg(feature = "tls")]
-        let default = if self.tls.is_empty() { "redis" } else { "rediss" };
-        #[cfg(not(feature = "tls"))]
-        let default = "redis";
+        let default = if self.transport.requires_tls() { "rediss" } else { "redis" };
         let (scheme, rest) = address.split_once("://").unwrap_or((default, address));
         let problem = match scheme {
-            "redis" if scheme != default => {
-                "a redis:// address would ignore the certificates: use rediss://"
-            }
-            "rediss" if !cfg!(feature = "tls") => {
-                "a rediss:// address needs the Cargo feature tls of sierradb-client"
-            }
+            "rediss" if !cfg!(feature = "tls") => TLS_FEATURE_MISSING,
             "redis" | "rediss" => match self.complete_url(&format!("{scheme}://{rest}")) {
                 Some(url) => return Ok(url),
                 None => BAD_ADDRESS,
@@ -186,8 +175,6 @@ impl fmt::Debug for Options {
 
 #[cfg(test)]
 mod tests {
-    use redis::IntoConnectionInfo;
-
     use super::*;
 
     #[test]
@@ -211,7 +198,7 @@ mod tests {
             "rediss://:hunter2@db/#insecure",
         ] {
             let options = Options::new([address]).login("ada", "hunter2");
-            let text = format!("{options:?} {:?}", options.build_pool().unwrap_err());
+            let text = format!("{options:?} {:?}", options.connections().unwrap_err());
             assert!(text.contains("Invalid") && !text.contains("hunter2"), "{text}");
         }
     }

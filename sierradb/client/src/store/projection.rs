@@ -11,17 +11,19 @@ use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{Filter, Position};
 use uuid::Uuid;
 
-use super::Store;
 use super::error::Error;
-use super::event::{self, Event, RawEvent};
+use super::event::{Event, RawEvent};
 use super::filter;
+use super::handle::Store;
 use super::handler::{HandlerError, HandlerFuture};
 use super::limits::{MARK_POLL_MAX, MARK_POLL_MIN, SEARCH_PAGE_EVENTS};
 use super::read::OrderedPage;
-use super::session::{SendOptions, Session, words};
+use super::session::Session;
 use super::worker::{Worker, WorkerOptions};
 use super::write::Receipt;
 use crate::base::system::{self, Stopwatch};
+use crate::connection::convert::words;
+use crate::connection::send::SendOptions;
 use projector::{Commit, Projector};
 
 /// The name of the worker, in logs and for the hook that creates spans.
@@ -79,9 +81,8 @@ impl<E> Projection<E> {
         }
         filter::into_arguments(&self.source.filter)?;
         let store = self.store.clone();
-        let commit: Commit = Arc::new(move |events, old, new| {
-            Ok(Box::pin(commit(event::decode(&store, events)?, old, new)))
-        });
+        let commit: Commit =
+            Arc::new(move |events, old, new| Ok(Box::pin(commit(store.decode(events)?, old, new))));
         Worker::start(&self.source.session, NAME, options, |context| {
             Box::pin(Projector::new(context, self.source.clone(), Arc::clone(&commit)).run())
         })

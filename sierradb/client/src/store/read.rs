@@ -4,19 +4,21 @@
 
 use std::collections::VecDeque;
 
-use sierradb_protocol::reply::{Fields, TaggedBatch, TaggedEvent, read_positioned};
+use sierradb_protocol::reply::{self, EventBatch, Fields, read_each};
 use sierradb_protocol::{ErrorCode, Filter, Position, Value};
 use uuid::Uuid;
 
-use super::Store;
 use super::error::Error;
-use super::event::{self, Event, RawEvent};
+use super::event::{Event, RawEvent};
 use super::filter;
+use super::handle::Store;
 use super::limits::{PAGE_EVENTS, POLL_INTERVAL, READ_BLOCK_TIME};
 use super::scan::{is_hidden, is_other_key, stream_key};
-use super::session::{BoxFuture, KeyedSession, SendOptions, Session, words};
-use crate::low_level::group::milliseconds;
-use crate::base::system;
+use super::session::{KeyedSession, Session};
+use crate::base::sync::BoxFuture;
+use crate::base::system::{self, milliseconds};
+use crate::connection::convert::words;
+use crate::connection::send::SendOptions;
 
 /// `EREAD` takes these words for options instead of streams.
 const EREAD_KEYWORDS: [&str; 5] = ["FROM", "COUNT", "BYTES", "BLOCK", "PARTITION_KEY"];
@@ -81,7 +83,7 @@ impl<E> Reader<E> {
                 }
                 page => page?,
             };
-            self.events = event::decode(&self.store, events)?.into();
+            self.events = self.store.decode(events)?.into();
             self.pager.progress = progress;
         }
         Ok(())
@@ -219,8 +221,8 @@ impl ReadCursor {
         };
         let words = words!["ESCAN", stream, range, scope.key_arguments(), "COUNT", PAGE_EVENTS];
         let reply = scope.request(words, stream).await?;
-        let page = TaggedBatch::read(&reply)?;
-        let mut ahead = Fields::of(&reply)?.get("ahead").and_then(Value::number::<u64>).ok();
+        let page = EventBatch::read(&reply)?;
+        let mut ahead = page.ahead;
         // The server may have looked at the stream of another key.
         if self.follows
             && self.partition_key.is_none()
@@ -303,12 +305,9 @@ pub(super) struct OrderedPage {
 
 impl OrderedPage {
     pub(super) fn read(session: &Session, reply: &Value) -> Result<Self, Error> {
-        let (page, mut events) = (Fields::of(reply)?, Vec::new());
-        for map in page.get("events")?.items()? {
-            if let Some(event) = RawEvent::from_non_snapshot(TaggedEvent::read(map)?) {
-                events.push(Event { position: read_positioned(map)?, ..event });
-            }
-        }
+        let page = Fields::of(reply)?;
+        let events = read_each(page.get("events")?, reply::Event::read)?;
+        let events: Vec<_> = events.into_iter().filter_map(RawEvent::from_non_snapshot).collect();
         session.observe_position(events.iter().filter_map(|it| it.position).max());
         Ok(Self {
             events,

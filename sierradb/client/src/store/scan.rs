@@ -8,7 +8,8 @@ use sierradb_protocol::{EventField, FieldList, KeyRule, Value};
 use uuid::Uuid;
 
 use super::error::Error;
-use super::session::{KeyedSession, words};
+use super::session::KeyedSession;
+use crate::connection::convert::words;
 
 fn checked_key(scope: &KeyedSession) -> Option<&str> {
     scope.key.as_deref().filter(|_| scope.session.key_rule != KeyRule::Single)

@@ -8,18 +8,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_protocol::limits::{POSITION_MAX, STREAM_ID_MAX_BYTES};
-use sierradb_protocol::reply::{Fields, RowBatch, TaggedBatch, TaggedEvent};
+use sierradb_protocol::reply::{Event, EventBatch, Fields, RowBatch};
 use sierradb_protocol::{EventField, ExpectedVersion, FieldList, Value};
 
-use super::error::{BoxError, Error};
+use super::error::Error;
 use super::event::{EncodedEvent, NOTICE_PREFIX};
 use super::limits::SNAPSHOT_SEARCH_MAX;
 use super::scan::stream_key;
-use super::session::{KeyedSession, words};
+use super::session::KeyedSession;
+use super::snapshot_format::{
+    EVENT_NAME, LastEvent, read_metadata, snapshot_metadata, snapshot_stream,
+};
 use super::warnings::Warning;
 use super::write::{expected_version, stream_check, write};
-use crate::store::snapshot_format::{EVENT_NAME, LastEvent, read_metadata, snapshot_metadata, snapshot_stream};
+use crate::base::error::BoxError;
 use crate::base::system;
+use crate::connection::convert::words;
 
 const AFTER_ERASURE: &str = " after-erasure=";
 const SEARCH_FIELDS: FieldList = FieldList::new(EventField::StreamVersion)
@@ -148,7 +152,7 @@ impl<'a> Snapshots<'a> {
         if snapshots.len() > STREAM_ID_MAX_BYTES {
             return Ok(None);
         }
-        let is_empty = |page: &TaggedBatch| page.events.is_empty() && page.trimmed == 0;
+        let is_empty = |page: &EventBatch| page.events.is_empty() && page.trimmed == 0;
         let mut page = scan_newest(&self.scope, &snapshots).await?;
         // The server refuses a key for a stream that exists under its default key.
         if self.scope.key.is_some()
@@ -173,7 +177,7 @@ impl<'a> Snapshots<'a> {
             && let Some(version) = self.search(&snapshots).await?
         {
             let words = words!["ESCAN", &snapshots, version, version, self.scope.key_arguments()];
-            let mut page = TaggedBatch::read(&self.scope.request(words, &snapshots).await?)?;
+            let mut page = EventBatch::read(&self.scope.request(words, &snapshots).await?)?;
             self.newest = page.events.pop().and_then(|it| self.parse(it));
         }
         Ok(Some(self))
@@ -196,7 +200,7 @@ impl<'a> Snapshots<'a> {
         Ok(None)
     }
 
-    fn parse(&self, event: TaggedEvent) -> Option<Snapshot> {
+    fn parse(&self, event: Event) -> Option<Snapshot> {
         let (last, schema) = read_metadata(&event.event_name, &event.metadata)?;
         (self.is_own(schema) && last.stream_version < POSITION_MAX).then(|| Snapshot {
             last,
@@ -213,9 +217,9 @@ impl<'a> Snapshots<'a> {
     }
 }
 
-async fn scan_newest(scope: &KeyedSession, snapshots: &str) -> Result<TaggedBatch, Error> {
+async fn scan_newest(scope: &KeyedSession, snapshots: &str) -> Result<EventBatch, Error> {
     let words = words!["ESCAN", snapshots, "+", "-", scope.key_arguments(), "COUNT", "1"];
-    Ok(TaggedBatch::read(&scope.request(words, snapshots).await?)?)
+    Ok(EventBatch::read(&scope.request(words, snapshots).await?)?)
 }
 
 /// Returns the other scope in which the stream can have snapshots. A stream with its default key can be loaded with and

@@ -9,21 +9,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_protocol::limits::CONDITIONS_MAX;
-use sierradb_protocol::reply::{FoundEvents, ReplyError, TaggedEvent, read_position};
+use sierradb_protocol::reply::{self, PulledEvents, ReplyError, read_position};
 use sierradb_protocol::{ErrorCode, Filter, KeyRule, Selector};
 use uuid::Uuid;
 
-use super::Store;
 use super::error::Error;
-use super::event::{self, EncodedEvent, Event, Metadata, NewEvent, RawEvent};
+use super::event::{EncodedEvent, Event, Metadata, NewEvent, RawEvent};
 use super::filter::{self, Arguments};
+use super::handle::Store;
 use super::limits::{CONFLICT_RETRIES_MAX, PAGE_EVENTS};
 use super::model::Model;
 use super::scan::is_hidden;
-use super::session::{BoxFuture, KeyedSession, lock, words};
+use super::session::KeyedSession;
 use super::warnings::Warning;
 use super::write::{Receipt, expected_version, find_receipt, stream_check, write, write_id};
+use crate::base::sync::{BoxFuture, lock};
 use crate::base::system::Backoff;
+use crate::connection::convert::words;
 
 /// All client packages derive the ids of [`Transaction::uuid`] from it.
 const UUID_NAMESPACE: Uuid = Uuid::from_u128(0x6f1d_0c52_8a3e_4b7d_9c21_5e0a_7d4b_93f8);
@@ -84,7 +86,7 @@ impl<E> Transaction<E> {
             .inspect_err(|error| self.record_outage(error))?;
         self.record(|it| it.record_query(conditions, end))?;
         let events = events.into_iter().filter_map(RawEvent::from_non_snapshot).collect();
-        event::decode(&self.store, events)
+        self.store.decode(events)
     }
 
     /// Makes the write require that no event of the key matches. Like [`query`](Self::query), it needs one key.
@@ -126,7 +128,7 @@ impl<E> Transaction<E> {
         events: impl IntoIterator<Item: Into<NewEvent<E>>>,
     ) -> Result<(), Error> {
         self.record(|it| it.record_stream(stream))?;
-        let events = event::encode(&self.store, stream, events, &self.metadata, |_, _| {})?;
+        let events = self.store.encode(stream, events, &self.metadata, |_, _| {})?;
         self.record(|it| it.events.extend(events))
     }
 
@@ -405,11 +407,11 @@ async fn search(
     scope: &KeyedSession,
     filter: &Arguments,
     mut next: u64,
-) -> Result<(Vec<TaggedEvent>, u64), Error> {
+) -> Result<(Vec<reply::Event>, u64), Error> {
     let (key, mut events) = (key_for_search(scope)?, Vec::new());
     loop {
         let words = words!["EREAD", "KEY", key, "FROM", next, filter, "COUNT", PAGE_EVENTS];
-        let page = FoundEvents::read(&scope.request(words, key).await?)?;
+        let page = PulledEvents::read(&scope.request(words, key).await?)?;
         events.extend(page.events);
         next = page.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
         if !page.has_more {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::codec::Codec;
-use super::error::BoxError;
 use super::event_types::EventTypes;
+use crate::base::error::BoxError;
 
 /// A codec that reads old types of events as new ones. Pass it to [`Store::connect_with`](super::Store::connect_with).
 ///

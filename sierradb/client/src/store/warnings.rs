@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use super::limits::WARNING_SUBJECTS_MAX;
-use super::session::lock;
+use crate::base::sync::lock;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Warning {

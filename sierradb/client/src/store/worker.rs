@@ -10,7 +10,8 @@ use super::error::Error;
 use super::handler::{WorkerContext, current_worker};
 use super::health::Health;
 use super::limits::{CONCURRENCY_MAX, HANDLER_TIMEOUT};
-use super::session::{BoxFuture, Session, Signal, lock};
+use super::session::Session;
+use crate::base::sync::{BoxFuture, Signal, lock};
 use crate::base::system::{self, Stopwatch, with_timeout};
 
 /// The running consumers of a [`Group`](super::Group), or a running [`Projection`](super::Projection). Dropping this
@@ -134,7 +135,7 @@ impl Worker {
     }
 
     pub(super) async fn run_until_halted(&self, work: impl Future<Output = ()>) {
-        // The error only means that the worker was halted.
+        // `None` only means that the worker was halted.
         self.0.halted.run_until_set(work).await.unwrap_or_default();
     }
 

@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sierradb_protocol::limits::WRITE_ID_MAX_BYTES;
-use sierradb_protocol::reply::{ReplyError, TaggedBatch, Written, read_positioned};
+use sierradb_protocol::reply::{EventBatch, Written};
 use sierradb_protocol::{ExpectedVersion, PartitionId, Position, Value};
 
 use super::error::Error;
 use super::event::{EncodedEvent, Metadata, RawEvent};
 use super::filter::Arguments;
 use super::limits::SHARED_WRITE_MAX_BYTES;
-use crate::connection::router::Target;
-use super::session::{ConnectionKind, KeyedSession, SendOptions, words};
+use super::session::KeyedSession;
 use crate::base::system;
+use crate::connection::convert::words;
+use crate::connection::router::Target;
+use crate::connection::send::{ConnectionKind, SendOptions};
 
 /// Describes a write. If a transaction appended nothing, it has only an `id`, which stays unused.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,9 +77,8 @@ pub(super) async fn write(
     let is_large = bytes > SHARED_WRITE_MAX_BYTES;
     let channel = if is_large { ConnectionKind::Dedicated } else { ConnectionKind::Shared };
     let target = events.first().map_or(Target::Database, |it| scope.target(&it.stream));
-    let how =
-        SendOptions { target, channel, timeout, write_id: Some(id), ..SendOptions::default() };
-    let reply = scope.session.send(words, how).await?;
+    let how = SendOptions { target, channel, timeout, ..SendOptions::default() };
+    let reply = scope.session.send_with_id(words, how, Some(id)).await?;
     parse_receipt(scope, id, &reply).map_err(|error| error.into_unknown(id))
 }
 
@@ -154,7 +155,7 @@ async fn find_identical_write(
     while let (Some(next), Some(last)) = (stored.get(compared), stored.last()) {
         let (start, end) = (next.stream_version, last.stream_version);
         let words = words!["ESCAN", stream, start, end, scope.key_arguments()];
-        let page = TaggedBatch::read(&scope.request(words, stream).await?)?;
+        let page = EventBatch::read(&scope.request(words, stream).await?)?;
         if page.trimmed > 0 || (page.events.is_empty() && !page.has_more) {
             return Ok(None);
         }
@@ -189,10 +190,7 @@ fn is_same_event(
 
 fn parse_receipt(scope: &KeyedSession, id: &str, reply: &Value) -> Result<Receipt, Error> {
     let written = Written::read(reply)?;
-    let position = match read_positioned(reply) {
-        Err(ReplyError::Missing { .. }) => None,
-        position => position?,
-    };
+    let position = written.position;
     scope.session.observe_position(position);
     let (mut versions, mut sequences) = (BTreeMap::new(), BTreeMap::new());
     for (event, sequence) in written.events.iter().zip(written.first_partition_sequence..) {

@@ -49,7 +49,7 @@ pub(super) async fn send_stream(visit: &mut PageRequest) -> Result<Response> {
 
 pub(super) async fn send_event_bytes(visit: &mut PageRequest) -> Result<Response> {
     let permit = acquire_permit(visit).await?;
-    let event = event::read(visit).await?.event;
+    let event = event::read(visit).await?;
     let (part, bytes) = match visit.link.get("part") {
         Some("metadata") => ("metadata", event.metadata),
         _ => ("payload", event.payload),

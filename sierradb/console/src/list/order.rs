@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
-use sierradb_client::{Cursor, FoundPage, TaggedEvent};
+use sierradb_client::{Cursor, Event, EventPage};
 use sierradb_protocol::id::uuid_to_partition_hash;
 
 use super::scan::{ListPosition, Ranks, Row};
@@ -26,7 +26,7 @@ pub(crate) struct AppendTime {
 }
 
 impl AppendTime {
-    pub(super) fn estimate(event: &TaggedEvent) -> Self {
+    pub(super) fn estimate(event: &Event) -> Self {
         let id = event.event_id;
         let is_generated = id.get_version_num() == 7
             && uuid_to_partition_hash(id) == uuid_to_partition_hash(event.partition_key);
@@ -64,7 +64,7 @@ async fn read_ordered(source: &ListSource, mut cursor: Cursor, count: usize) -> 
     loop {
         let (from, wanted) = (cursor.to_string(), count.saturating_sub(ranks.len()).to_string());
         let options = ["NOPAYLOAD", "COUNT", &wanted, "BYTES", &bytes];
-        let page = FoundPage::read(&source.call(&["EALL", &from, "ORDERED"], &options).await?)?;
+        let page = EventPage::read(&source.call(&["EALL", &from, "ORDERED"], &options).await?)?;
         for event in &page.events {
             let track = usize::from(event.partition_id.get());
             ranks.insert(ListPosition { track, position: event.partition_sequence }, ranks.len());

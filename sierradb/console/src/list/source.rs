@@ -1,10 +1,10 @@
 //! The commands that read the events of a list.
 
 use futures_util::future::BoxFuture;
-use sierradb_client::{FoundEvents, KeyRule, TaggedEvent, Value};
+use sierradb_client::{Event, KeyRule, PulledEvents, Value};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::SELECTOR_VALUES_MAX;
-use sierradb_protocol::reply::{TaggedBatch, read_trimmed};
+use sierradb_protocol::reply::EventBatch;
 use uuid::Uuid;
 
 use super::order::{self, AppendTime};
@@ -13,7 +13,7 @@ use crate::error::{PageError, Result};
 use crate::limits::{MAX_PARTITIONS, READ_BYTES};
 use crate::link::Link;
 use crate::page_request::PageRequest;
-use crate::server::{ServerConnection, field, lossy_string, reply_text};
+use crate::server::{ServerConnection, field, lossy_string, number_field, reply_text};
 
 const FIELDS: [&str; 8] = [
     "FIELDS",
@@ -131,11 +131,11 @@ impl ListSource {
     }
 
     /// Reads one event with its payload.
-    pub(crate) fn read_event(&self, place: ListPosition) -> BoxFuture<'_, Result<TaggedEvent>> {
+    pub(crate) fn read_event(&self, place: ListPosition) -> BoxFuture<'_, Result<Event>> {
         Box::pin(async move {
             let position = place.position.to_string();
             let (event, trimmed) = if let Kind::Stream(stream) = &self.kind {
-                let mut found = TaggedBatch::read(
+                let mut found = EventBatch::read(
                     &self.call(&["ESCAN", stream, &position, &position], &[]).await?,
                 )?;
                 (found.events.pop(), found.trimmed)
@@ -152,12 +152,12 @@ impl ListSource {
         })
     }
 
-    async fn search(&self, partitions: &str, from: &str, options: &[&str]) -> Result<FoundEvents> {
+    async fn search(&self, partitions: &str, from: &str, options: &[&str]) -> Result<PulledEvents> {
         let (word, name) = match &self.kind {
             Kind::Key(word, key) => (*word, key.as_str()),
             Kind::Stream(_) | Kind::Partitions => ("PARTITIONS", partitions),
         };
-        Ok(FoundEvents::read(&self.call(&["EREAD", word, name, "FROM", from], options).await?)?)
+        Ok(PulledEvents::read(&self.call(&["EREAD", word, name, "FROM", from], options).await?)?)
     }
 
     /// Sends the command `start`, followed by this source's filter or partition key arguments, and then `options`.
@@ -180,7 +180,8 @@ impl RowSource for ListSource {
                     self.call(&["ESCAN", stream, &position, "+", "COUNT", &count], &FIELDS).await?;
                 let rows = field(&reply, "events").items()?.iter().map(|it| stream_row(stream, it));
                 let rows = rows.collect::<Result<Vec<_>>>()?;
-                let passed = from.position.saturating_add(read_trimmed(&reply)?);
+                let passed =
+                    from.position.saturating_add(number_field(&reply, "trimmed").unwrap_or(0));
                 Chunk { next: rows.last().map_or(passed, |row| row.version + 1), rows }
             } else {
                 let options = ["NOPAYLOAD", "COUNT", &count, "BYTES", &READ_BYTES.to_string()];
@@ -232,7 +233,7 @@ fn stream_row(stream: &str, fields: &Value) -> Result<Row> {
     })
 }
 
-fn event_row(track: usize, event: &TaggedEvent) -> Row {
+fn event_row(track: usize, event: &Event) -> Row {
     Row {
         place: ListPosition { track, position: event.partition_sequence },
         time_ms: event.timestamp_ms,

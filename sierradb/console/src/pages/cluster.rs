@@ -50,7 +50,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
                 th scope="row" { "Node " (format_field(node, "node_id")) }
                 @if has_names { td { (user_text(&format_field(node, "name"))) } }
                 td { span.badge.(if is_up(node) { "good" } else { "bad" }) { (format_field(node, "status")) } " " (user_text(&format_field(node, "reason"))) }
-                td { (format_field(node, "state")) } @if has_zones { td { (format_field(node, "zone")) } } td { (user_text(&address_of(node))) }
+                td { (format_field(node, "state")) } @if has_zones { td { (format_field(node, "zone")) } } td { (user_text(&format_field(node, "reachable_address"))) }
                 @for column in ["leaders", "replicas", "boot"] { td.number { (format_field(node, column)) } }
             } } }
         }))
@@ -154,12 +154,6 @@ fn render_replica(bucket: &Value, node: &Value) -> Markup {
             _ => "",
         } }
     }
-}
-
-/// Servers before 0.8.0 report only the configured address.
-fn address_of(node: &Value) -> String {
-    let reachable = field(node, "reachable_address").text().map(str::to_owned);
-    reachable.unwrap_or_else(|_| format_field(node, "client_address"))
 }
 
 fn is_up(node: &Value) -> bool {

@@ -1,7 +1,7 @@
 //! The page that shows one event, with its payload, its metadata and its transaction.
 
 use maud::{Markup, html};
-use sierradb_client::TaggedEvent;
+use sierradb_client::Event;
 
 use super::position;
 use crate::error::{PageError, Result, if_permitted};
@@ -20,7 +20,7 @@ use crate::view::format::{count, size, time, user_text};
 /// The size limit for events whose page offers a `redis-cli` command to append a copy.
 const COMMAND_MAX_BYTES: usize = 2_048;
 
-pub(crate) async fn read(visit: &mut PageRequest) -> Result<TaggedEvent> {
+pub(crate) async fn read(visit: &mut PageRequest) -> Result<Event> {
     let source = ListSource::for_stream(visit.server().await?, &visit.link)?;
     let position = visit.link.parse_param("version")?.ok_or_else(|| invalid_param("version"))?;
     source.read_event(ListPosition { track: 0, position }).await
@@ -131,7 +131,7 @@ fn render_data_section(title: &str, bytes: &[u8], link: &Link) -> Markup {
 }
 
 /// Renders the nearby events that belong to the same transaction as `event`.
-async fn render_transaction(server: ServerConnection, event: &TaggedEvent) -> Result<Markup> {
+async fn render_transaction(server: ServerConnection, event: &Event) -> Result<Markup> {
     let source = ListSource::for_partitions(server.clone(), &Link::default())?;
     let (mut end, reach) = (source.end_cursor().await?, PAGE_ROWS as u64 / 2);
     let (mut start, track) = (end.clone(), usize::from(event.partition_id.get()));
@@ -155,7 +155,7 @@ async fn render_transaction(server: ServerConnection, event: &TaggedEvent) -> Re
 
 /// Builds the `EWRITE` arguments that append a copy of `event`. Returns `None` unless the event is small and consists
 /// of text that a shell can pass as an argument.
-fn copy_arguments<'a>(event: &'a TaggedEvent, key: &'a str) -> Option<Vec<&'a str>> {
+fn copy_arguments<'a>(event: &'a Event, key: &'a str) -> Option<Vec<&'a str>> {
     (event.payload.len() + event.metadata.len() <= COMMAND_MAX_BYTES).then_some(())?;
     let text = |bytes| str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'));
     let (stream, name) = (text(&event.stream_id)?, text(&event.event_name)?);

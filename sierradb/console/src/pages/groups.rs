@@ -195,7 +195,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     }))
 }
 
-/// Says how often the event that holds up a partition has failed. Servers before 0.8.0 do not name that event.
+/// Says how often the event that holds up a partition has failed. The server does not always know that event.
 pub(super) fn describe_failures(group: &GroupInfo, row: &GroupPartition) -> Markup {
     let partition = row.partition.get();
     let link = Link::to("group").with("group", &group.name).with("partition", partition);

@@ -3,9 +3,8 @@
 //! Neither uses `EALL … ORDERED`, because its first use in a cluster can enable a feature that prevents downgrades.
 
 use maud::html;
-use sierradb_client::{TaggedEvent, Value};
+use sierradb_client::{Event, Value};
 use sierradb_protocol::Position;
-use sierradb_protocol::reply::read_positioned;
 
 use crate::error::{PageError, Result};
 use crate::link::Link;
@@ -18,15 +17,13 @@ use crate::view::format::{count, user_text};
 /// Returns the position of `event`, or `None` if the server does not report it.
 pub(super) async fn fetch_position(
     server: &ServerConnection,
-    event: &TaggedEvent,
+    event: &Event,
 ) -> Result<Option<Position>> {
     match server.call_if_permitted(&["EGET", &event.event_id.to_string(), "WITHPOSITION"]).await {
-        // Servers before 0.7.0 refuse the option, and `EGET` can need other buckets than that of the event.
-        Ok(None | Some(Value::Null)) | Err(PageError::Invalid(_) | PageError::Unavailable(_)) => {
-            Ok(None)
-        }
+        // `EGET` can need other buckets than that of the event.
+        Ok(None | Some(Value::Null)) | Err(PageError::Unavailable(_)) => Ok(None),
         // An id is unique only within a partition, so the reply can be about another event.
-        Ok(Some(reply)) => Ok(read_positioned(&reply)?.filter(|it| {
+        Ok(Some(reply)) => Ok(Event::read(&reply)?.position.filter(|it| {
             it.partition == event.partition_id && it.sequence == event.partition_sequence
         })),
         Err(error) => Err(error),
@@ -53,14 +50,14 @@ pub(super) async fn search(server: &ServerConnection, text: &str) -> Result<Opti
             } }
             p.muted {
                 "The server did not report the position of that event. "
-                "That needs SierraDB 0.7.0 or later, permission for EGET, and an event id that no other partition has."
+                "That needs permission for EGET, and an event id that no other partition has."
             }
         }))),
     }
 }
 
 /// Reads the event with the partition and sequence of `position`, whatever its append time.
-async fn event_at(server: &ServerConnection, position: Position) -> Result<TaggedEvent> {
+async fn event_at(server: &ServerConnection, position: Position) -> Result<Event> {
     let source = ListSource::for_partitions(server.clone(), &Link::default())?;
     let track = usize::from(position.partition.get());
     if source.end_cursor().await?.get(track).is_none_or(|end| position.sequence >= *end) {

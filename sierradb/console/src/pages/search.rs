@@ -1,7 +1,7 @@
 //! The search box. It tries its text as an event id, a stream id, a tag, an event name, a position, and finally a
 //! prefix.
 
-use sierradb_client::{FoundPage, TaggedEvent, Value};
+use sierradb_client::{Event, EventPage, Value};
 use sierradb_protocol::StreamId;
 use uuid::Uuid;
 
@@ -25,7 +25,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         && let Some(reply @ Value::Map(_)) =
             server.call_if_permitted(&["EGET", &id.to_string()]).await?
     {
-        let event = TaggedEvent::read(&reply)?;
+        let event = Event::read(&reply)?;
         let link = Link::to_stream("event", &lossy_string(&event.stream_id), event.partition_key);
         return Ok(Content::Redirect(link.with("version", event.stream_version)));
     }
@@ -87,7 +87,7 @@ async fn has_match(server: &ServerConnection, filter: &Link, progress: &Progress
     let (ends, mut cursor) = (source.end_cursor().await?, "0".to_owned());
     loop {
         let page =
-            FoundPage::read(&source.call(&["EALL", &cursor], &["NOPAYLOAD", "COUNT", "1"]).await?)?;
+            EventPage::read(&source.call(&["EALL", &cursor], &["NOPAYLOAD", "COUNT", "1"]).await?)?;
         if !page.has_more || !page.events.is_empty() {
             return Ok(!page.events.is_empty());
         }

@@ -3,7 +3,6 @@
 use maud::{Markup, html};
 use sierradb_client::{StreamInfo, Value};
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
-use sierradb_protocol::reply::read_first_version;
 
 use crate::error::{PageError, Result};
 use crate::link::Link;
@@ -47,9 +46,10 @@ async fn render(visit: &mut PageRequest, failed: Option<FailedJump<'_>>) -> Resu
     let server = visit.server().await?;
     let id = visit.link.require("stream")?.to_owned();
     let may_append = server.may_append_to(&id).await?;
-    let Some((info, first_version)) = fetch_info(&server, &visit.link).await? else {
+    let Some(info) = fetch_info(&server, &visit.link).await? else {
         return Ok(visit.live_content(render_missing(visit, &id, may_append)));
     };
+    let first_version = info.first_version;
     let own = Link::to_stream("stream", &id, info.partition_key);
     let jump_time_ms = visit.link.parse_param("at")?;
     visit.link = visit.link.without(&["at"]).with("key", own.get("key").unwrap_or_default());
@@ -148,14 +148,13 @@ async fn find_start(
     }
 }
 
-/// Returns the `ESINFO` summary of the stream that `link` names, and the stream's first untrimmed version. Returns
-/// `None` if the stream has never had an event.
+/// Returns the `ESINFO` summary of the stream that `link` names, or `None` if the stream has never had an event.
 pub(crate) async fn fetch_info(
     server: &ServerConnection,
     link: &Link,
-) -> Result<Option<(StreamInfo, u64)>> {
+) -> Result<Option<StreamInfo>> {
     let reply: Value = server
         .call(&[vec!["ESINFO", link.require("stream")?], key_arguments(link)].concat())
         .await?;
-    Ok(StreamInfo::read(&reply)?.zip(Some(read_first_version(&reply)?)))
+    Ok(StreamInfo::read(&reply)?)
 }

@@ -53,7 +53,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             ids.chain(links.iter().filter_map(|it| it.get("stream"))).filter_map(category).collect()
         }
     };
-    let has_trims = infos.iter().flatten().flatten().any(|(_, trimmed)| *trimmed > 0);
+    let has_trims = infos.iter().flatten().flatten().any(|info| info.first_version > 0);
     let first_steps = if is_empty { Some(empty_database(visit, &server).await?) } else { None };
     let content = html! {
         div.heading {
@@ -91,7 +91,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
                 thead { tr { th { "Stream" } th.number { "Events" } @if has_trims { th.number { "Trimmed" } } th { "Last event" } th { "Last time (UTC)" } th.number { "Partition" } } }
                 tbody { @for (link, info) in links.iter().zip(infos) { tr {
                     td.name { a href=(link) { (user_text(link.get("stream").unwrap_or_default())) } }
-                    @if let Some((info, trimmed)) = info.flatten() {
+                    @if let Some(info) = info.flatten() { @let trimmed = info.first_version;
                         td.number { (count((info.stream_version + 1).saturating_sub(trimmed))) }
                         @if has_trims { td.number.trimmed { (count(trimmed)) } }
                         td.name { a href=(link.with_page("event").with("version", info.stream_version)) { (user_text(&lossy_string(&info.last_event_name))) } }

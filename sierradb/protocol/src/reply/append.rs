@@ -5,7 +5,9 @@ use std::ops::Deref;
 use uuid::Uuid;
 
 use crate::partition::PartitionId;
+use crate::position::Position;
 use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::positioned::find_position;
 use crate::stream_id::StreamId;
 use crate::value::{Sink, Value};
 
@@ -43,13 +45,14 @@ pub struct MultiAppended {
 
 /// The reply to `EWRITE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Written {
     /// The positions of the events.
     pub appended: MultiAppended,
     /// Whether an earlier attempt had already stored the events. It can be true even if the client sent the write only
     /// once, because cluster nodes also retry.
     pub repeated: bool,
+    /// The position of the last event, if the request had `WITHPOSITION`. It can be missing for a repeated write.
+    pub position: Option<Position>,
 }
 
 /// One event of a [`MultiAppended`].
@@ -141,12 +144,12 @@ impl MultiAppended {
 }
 
 impl Written {
-    /// Creates the reply from its fields.
+    /// Creates a reply without a position.
     pub fn new(appended: MultiAppended, repeated: bool) -> Self {
-        Self { appended, repeated }
+        Self { appended, repeated, position: None }
     }
 
-    /// Writes the reply.
+    /// Writes the reply, to which [`write_positioned`](super::write_positioned) adds the position.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.map(6);
         self.appended.write_entries(sink);
@@ -160,8 +163,9 @@ impl Written {
     ///
     /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
-        let repeated = Fields::of(value)?.get("repeated")?.boolean()?;
-        Ok(Self { appended: MultiAppended::read(value)?, repeated })
+        let fields = Fields::of(value)?;
+        let (repeated, position) = (fields.get("repeated")?.boolean()?, find_position(&fields)?);
+        Ok(Self { appended: MultiAppended::read(value)?, repeated, position })
     }
 }
 
@@ -275,6 +279,19 @@ mod tests {
         assert_eq!(keys(first), ["event_id", "stream_id", "stream_version", "timestamp"]);
         assert_eq!(MultiAppended::read(&value).as_ref(), Ok(&appended));
         assert_eq!(MultiAppended::read(&to_resp2(value)), Ok(appended));
+    }
+
+    #[test]
+    fn ewrite_reply_has_the_repeated_flag_as_its_last_entry() {
+        for repeated in [false, true] {
+            let written = Written::new(multi(&["a"]), repeated);
+            let value = Value::collect(|sink| written.write_to(sink));
+            for reply in [to_resp2(value.clone()), value] {
+                assert_eq!(keys(&reply).last(), Some(&"repeated"));
+                assert_eq!(Written::read(&reply).as_ref(), Ok(&written));
+                assert_eq!(MultiAppended::read(&reply).as_ref(), Ok(&written.appended));
+            }
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Replies of ECLUSTER.
 
 use crate::PartitionId;
-use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::fields::{Fields, ReplyError, read_each};
 use crate::value::Value;
 
 /// Reply of `ECLUSTER STATUS`: the cluster as the answering node sees it.
@@ -87,36 +87,11 @@ pub struct ReplicaState {
     pub matched: Option<u64>,
 }
 
-/// The reply to `ECLUSTER WHERE`: the bucket and the nodes that hold a partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionPlace {
-    /// The partition that was looked up.
-    pub partition: PartitionId,
-    /// The bucket that stores the partition.
-    pub bucket: u16,
-    /// The node id of the bucket's leader, if there is one.
-    pub leader: Option<u16>,
-    /// The nodes that hold a replica of the bucket.
-    pub replicas: Vec<u16>,
-}
-
 fn optional_number<N: TryFrom<i64>>(value: &Value) -> Result<Option<N>, ReplyError> {
     match value {
         Value::Null => Ok(None),
         value => value.number().map(Some),
     }
-}
-
-/// Decodes each element of an array with `read`.
-///
-/// # Errors
-///
-/// Fails if `value` is not an array, or if `read` fails.
-pub fn read_each<T>(
-    value: &Value,
-    read: impl Fn(&Value) -> Result<T, ReplyError>,
-) -> Result<Vec<T>, ReplyError> {
-    value.items()?.iter().map(read).collect()
 }
 
 impl ClusterStatus {
@@ -205,23 +180,6 @@ impl ReplicaState {
             node_id: fields.get("node_id")?.number()?,
             state: fields.get("state")?.text()?.to_owned(),
             matched: optional_number(fields.get("match")?)?,
-        })
-    }
-}
-
-impl PartitionPlace {
-    /// Decodes the reply.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `value` is an error or a different kind of reply.
-    pub fn read(value: &Value) -> Result<Self, ReplyError> {
-        let fields = Fields::of(value)?;
-        Ok(Self {
-            partition: PartitionId::new(fields.get("partition")?.number()?),
-            bucket: fields.get("bucket")?.number()?,
-            leader: optional_number(fields.get("leader")?)?,
-            replicas: read_each(fields.get("replicas")?, Value::number)?,
         })
     }
 }

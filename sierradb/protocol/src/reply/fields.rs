@@ -64,6 +64,15 @@ impl<'a> Fields<'a> {
         self.find(name).ok_or(ReplyError::Missing { name })
     }
 
+    /// Returns a count that the server omits if it is 0.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entry is not a number.
+    pub fn count(&self, name: &str) -> Result<u64, ReplyError> {
+        self.find(name).map_or(Ok(0), Value::number)
+    }
+
     pub(crate) fn find(&self, name: &str) -> Option<&'a Value> {
         self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
     }
@@ -168,6 +177,18 @@ impl Value {
             Self::Error { .. } => "an error",
         }
     }
+}
+
+/// Decodes each element of an array with `read`.
+///
+/// # Errors
+///
+/// Fails if `value` is not an array, or if `read` fails.
+pub fn read_each<T>(
+    value: &Value,
+    read: impl Fn(&Value) -> Result<T, ReplyError>,
+) -> Result<Vec<T>, ReplyError> {
+    value.items()?.iter().map(read).collect()
 }
 
 #[cfg(test)]

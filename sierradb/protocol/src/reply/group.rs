@@ -8,16 +8,16 @@ use crate::field::FieldList;
 use crate::group::Delivery;
 use crate::partition::PartitionId;
 use crate::position::Position;
-use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::event::Event;
+use crate::reply::fields::{Fields, ReplyError, read_each};
+use crate::reply::positioned::find_position;
 use crate::reply::row::EventRow;
-use crate::reply::tags::TaggedEvent;
-use crate::reply::{read_each, read_positioned};
 use crate::value::{Sink, Value};
 
 /// The reply of `EGROUP READ`: events of one partition, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct GroupBatch<E = TaggedEvent> {
+pub struct GroupBatch<E = Event> {
     /// The id that a worker passes to `EGROUP ACK`, `RELEASE` or `PARK` to refer to this batch.
     pub delivery: Delivery,
     /// The partition sequence to pass to `EGROUP ACK` to acknowledge the whole batch.
@@ -30,25 +30,18 @@ pub struct GroupBatch<E = TaggedEvent> {
     pub lane: u8,
     /// The position of the last event, if the request had `WITHPOSITION`.
     pub position: Option<Position>,
-}
-
-/// Writes the start of the reply to `EGROUP READ`. `events` is the number of events that the caller must write next.
-pub fn write_group_batch_head<S: Sink + ?Sized>(
-    sink: &mut S,
-    delivery: Delivery,
-    next: u64,
-    tries: u32,
-    events: usize,
-) {
-    GroupBatchView { delivery, next, tries, events, lane: None, trimmed: 0 }.write(sink, |_| {});
+    /// The number of trimmed events that the group has passed for this batch.
+    pub trimmed: u64,
 }
 
 /// The fields of a reply to `EGROUP READ`, as the server writes them.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub struct GroupBatchView {
+    /// See [`GroupBatch::delivery`].
     pub delivery: Delivery,
+    /// See [`GroupBatch::next`].
     pub next: u64,
+    /// See [`GroupBatch::tries`].
     pub tries: u32,
     /// The number of events.
     pub events: usize,
@@ -85,7 +78,7 @@ impl GroupBatch {
     ///
     /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Option<Self>, ReplyError> {
-        Self::read_with(value, TaggedEvent::read)
+        Self::read_with(value, Event::read)
     }
 }
 
@@ -114,8 +107,9 @@ impl<E> GroupBatch<E> {
             delivery: Delivery { partition: read_partition(&fields)?, number },
             next: fields.get("next")?.number()?,
             tries: fields.get("tries")?.number()?,
-            lane: optional_field(&fields, "lane").map_or(Ok(0), Value::number)?,
-            position: fields.find("position").map_or(Ok(None), |_| read_positioned(value))?,
+            lane: fields.find("lane").map_or(Ok(0), Value::number)?,
+            position: find_position(&fields)?,
+            trimmed: fields.count("trimmed")?,
             events: read_each(fields.get("events")?, read_event)?,
         }))
     }
@@ -252,10 +246,10 @@ impl GroupInfo {
             max_tries: nullable_field(&fields, "max_tries")?.map(Value::number).transpose()?,
             filter: read_each(fields.get("filter")?, Value::bytes)?,
             partitions: partitions.collect::<Result<_, _>>()?,
-            delay_ms: optional_field(&fields, "delay").map_or(Ok(0), Value::number)?,
-            revisit_ms: optional_field(&fields, "revisit").map(Value::number).transpose()?,
-            lanes: optional_field(&fields, "lanes").map_or(Ok(1), Value::number)?,
-            is_paused: optional_field(&fields, "paused").map_or(Ok(false), Value::boolean)?,
+            delay_ms: fields.get("delay")?.number()?,
+            revisit_ms: nullable_field(&fields, "revisit")?.map(Value::number).transpose()?,
+            lanes: fields.get("lanes")?.number()?,
+            is_paused: fields.get("paused")?.boolean()?,
         })
     }
 }
@@ -305,15 +299,15 @@ impl GroupPartition {
             consumer: consumer.map(str::to_owned),
             tries: fields.get("tries")?.number()?,
             parked: fields.get("parked")?.number()?,
-            resumes_in_ms: optional_field(&fields, "resumes_in").map_or(Ok(0), Value::number)?,
-            last_error: optional_field(&fields, "last_error")
+            resumes_in_ms: fields.get("resumes_in")?.number()?,
+            last_error: nullable_field(&fields, "last_error")?
                 .map(Value::text)
                 .transpose()?
                 .map(str::to_owned),
-            waiting_since_ms: optional_field(&fields, "waiting_since")
+            waiting_since_ms: nullable_field(&fields, "waiting_since")?
                 .map(Value::number)
                 .transpose()?,
-            failing: optional_field(&fields, "failing").map(FailingEvent::read).transpose()?,
+            failing: nullable_field(&fields, "failing")?.map(FailingEvent::read).transpose()?,
         })
     }
 }
@@ -486,11 +480,6 @@ fn write_text<S: Sink + ?Sized>(sink: &mut S, name: &'static str, text: Option<&
         Some(text) => sink.bulk(text.as_bytes()),
         None => sink.null(),
     }
-}
-
-/// Returns a field that can be null or missing, as it is in the replies of older servers.
-fn optional_field<'a>(fields: &Fields<'a>, name: &str) -> Option<&'a Value> {
-    fields.find(name).filter(|it| **it != Value::Null)
 }
 
 fn read_partition(fields: &Fields<'_>) -> Result<PartitionId, ReplyError> {

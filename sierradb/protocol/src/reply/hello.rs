@@ -19,34 +19,14 @@ pub struct HelloReply {
     pub peer_id: String,
     /// How many partitions there are.
     pub num_partitions: u16,
+    /// The id of the database, which a restore or a recovery changes.
+    pub database_id: Uuid,
 }
 
 impl HelloReply {
-    /// Writes the reply without `database_id`.
+    /// Writes the reply. The keys are bulk strings, because Redis clients require that.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        sink.map(9);
-        self.write_entries(sink);
-    }
-
-    /// Writes the reply with `database_id` as its last entry.
-    pub fn write_with_database_id<S: Sink + ?Sized>(&self, sink: &mut S, database_id: Uuid) {
         sink.map(10);
-        self.write_entries(sink);
-        sink.bulk(b"database_id");
-        sink.bulk(database_id.to_string().as_bytes());
-    }
-
-    /// Decodes `database_id` from the `HELLO` reply. Returns `None` for older servers, which do not send that field.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the reply is not a map, or the id is not a UUID.
-    pub fn read_database_id(value: &Value) -> Result<Option<Uuid>, ReplyError> {
-        Fields::of(value)?.get("database_id").ok().map(Value::uuid).transpose()
-    }
-
-    /// Writes the map entries. The keys are bulk strings, because Redis clients require that.
-    fn write_entries<S: Sink + ?Sized>(&self, sink: &mut S) {
         sink.bulk(b"server");
         sink.bulk(b"sierradb");
         sink.bulk(b"version");
@@ -65,6 +45,8 @@ impl HelloReply {
         sink.bulk(self.peer_id.as_bytes());
         sink.bulk(b"num_partitions");
         sink.integer(u64::from(self.num_partitions));
+        sink.bulk(b"database_id");
+        sink.bulk(self.database_id.to_string().as_bytes());
     }
 
     /// Decodes the reply.
@@ -85,6 +67,7 @@ impl HelloReply {
             id: fields.get("id")?.number()?,
             peer_id: fields.get("peer_id")?.text()?.to_owned(),
             num_partitions: fields.get("num_partitions")?.number()?,
+            database_id: fields.get("database_id")?.uuid()?,
         })
     }
 }
@@ -102,6 +85,7 @@ mod tests {
             id: 7,
             peer_id: "12D3KooW".into(),
             num_partitions: 32,
+            database_id: Uuid::max(),
         };
         let value = Value::collect(|sink| hello.write_to(sink));
         let keys: Vec<_> = Fields::of(&value).unwrap().keys().collect();
@@ -115,13 +99,10 @@ mod tests {
             "modules",
             "peer_id",
             "num_partitions",
+            "database_id",
         ];
         assert_eq!(keys, expected);
         assert_eq!(HelloReply::read(&value).as_ref(), Ok(&hello));
-        assert_eq!(HelloReply::read_database_id(&value), Ok(None));
-        let value =
-            to_resp2(Value::collect(|sink| hello.write_with_database_id(sink, Uuid::max())));
-        assert_eq!(HelloReply::read_database_id(&value), Ok(Some(Uuid::max())));
-        assert_eq!(HelloReply::read(&value), Ok(hello));
+        assert_eq!(HelloReply::read(&to_resp2(value)), Ok(hello));
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! - Readers accept both the RESP2 and the RESP3 form of a reply, such as a flat array in place of a map.
 //! - Readers look fields up by name and ignore unknown ones, so a later server can add fields.
+//! - Each reply has one type, with all of its entries. An entry that the server can omit is an `Option`, or has its
+//!   default value.
 
 mod append;
 mod cluster;
@@ -14,7 +16,6 @@ mod command;
 mod erasure;
 mod event;
 mod fields;
-mod gaps;
 mod group;
 mod hello;
 mod info;
@@ -25,37 +26,27 @@ mod push;
 mod removal;
 mod row;
 mod scan;
-mod tags;
-mod view;
 
 pub use append::{Appended, AppendedEvent, MultiAppended, Written};
-pub use cluster::{
-    BucketLeader, BucketState, ClusterNode, ClusterStatus, PartitionPlace, ReplicaState, read_each,
-};
+pub use cluster::{BucketLeader, BucketState, ClusterNode, ClusterStatus, ReplicaState};
 pub use command::{write_command_reply, write_help};
 pub use erasure::{Erasure, ErasurePage, ListedEvent, TagPage};
-pub use event::{Event, EventFields};
-pub use fields::{Fields, ReplyError};
-pub use gaps::{TrimmedFrame, read_first_version, read_frame_erased, read_trimmed};
+pub use event::{Event, EventFields, EventView};
+pub use fields::{Fields, ReplyError, read_each};
 pub use group::{
     FailingEvent, GroupBatch, GroupBatchView, GroupInfo, GroupPartition, ParkedStream, SeekPreview,
-    write_group_batch_head,
 };
 pub use hello::HelloReply;
 pub use info::{InfoSelection, InfoText};
 pub use page::PageHead;
 pub use positioned::{read_positioned, write_positioned};
 pub use pull::{
-    EventPage, ListedStream, PulledEvents, StreamInfo, StreamPage, read_ahead, write_listed_stream,
+    EventPage, ListedStream, PulledEvents, StreamInfo, StreamPage, write_listed_stream,
     write_stream_page_head,
 };
 pub use push::{
-    Frame, FrameEnd, read_frame_tags, write_ahead, write_end, write_event_frame, write_subscribed,
+    Frame, FrameEnd, write_ahead, write_end, write_event_frame, write_subscribed, write_trimmed,
 };
 pub use removal::{Erased, ListedRule, RetentionEstimate};
 pub use row::{EventRow, RowBatch};
-pub use scan::{
-    EventBatch, read_event, read_position, write_event, write_position, write_scan_ahead,
-};
-pub use tags::{FoundEvents, FoundPage, TaggedBatch, TaggedEvent, tags_len};
-pub use view::EventView;
+pub use scan::{EventBatch, read_event, read_position, write_position, write_scan_ahead};

@@ -19,15 +19,21 @@ pub fn write_positioned<S: Sink + ?Sized>(
     }
 }
 
-/// Decodes the entry `position` of a map. Returns `None` if it is null.
+/// Decodes the entry `position` of any reply to a request with `WITHPOSITION`. Returns `None` if it is null.
 ///
 /// # Errors
 ///
 /// Fails if `value` is not a map with a valid entry `position`.
 pub fn read_positioned(value: &Value) -> Result<Option<Position>, ReplyError> {
-    match Fields::of(value)?.get("position")? {
-        Value::Null => Ok(None),
-        text => Position::from_word(&text.bytes()?)
+    let fields = Fields::of(value)?;
+    fields.get("position").and_then(|_| find_position(&fields))
+}
+
+/// Decodes the entry `position` of a map. Returns `None` if it is missing or null.
+pub(super) fn find_position(fields: &Fields<'_>) -> Result<Option<Position>, ReplyError> {
+    match fields.find("position") {
+        None | Some(Value::Null) => Ok(None),
+        Some(text) => Position::from_word(&text.bytes()?)
             .map(Some)
             .ok_or_else(|| text.unexpected("a position")),
     }

@@ -6,17 +6,25 @@ use uuid::Uuid;
 use crate::cursor::Cursor;
 use crate::partition::PartitionId;
 use crate::reply::event::Event;
-use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::fields::{Fields, ReplyError, read_each};
 use crate::reply::group::write_number;
 use crate::value::{Sink, Value};
 
 /// Reply of EREAD.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PulledEvents {
     /// The events, in order within each stream or partition.
     pub events: Vec<Event>,
     /// For each stream id or partition, the version or sequence to continue from.
     pub next: Vec<(Bytes, u64)>,
+    /// The streams or partitions whose requested start position is beyond their end, each with its next version or
+    /// sequence.
+    pub ahead: Vec<(Bytes, u64)>,
+    /// Whether the read may have left events unexamined. The server reports it only if the read has a filter or selects
+    /// a partition key.
+    pub has_more: bool,
+    /// The number of trimmed events that the read skipped.
+    pub trimmed: u64,
 }
 
 /// Reply of EALL.
@@ -24,10 +32,12 @@ pub struct PulledEvents {
 pub struct EventPage {
     /// The cursor to continue from.
     pub cursor: Cursor,
-    /// Whether more events are available now.
+    /// Whether the server stopped before it had examined all events.
     pub has_more: bool,
     /// The events, in order within each partition.
     pub events: Vec<Event>,
+    /// The number of trimmed events that the read skipped.
+    pub trimmed: u64,
 }
 
 /// Reply of ESTREAMS.
@@ -71,6 +81,8 @@ pub struct StreamInfo {
     pub last_event_name: Bytes,
     /// The partition sequence of the last event.
     pub last_partition_sequence: u64,
+    /// The first version that is not trimmed. It is `stream_version + 1` if all events are trimmed.
+    pub first_version: u64,
 }
 
 /// Writes a map from stream id or partition to position.
@@ -100,20 +112,6 @@ pub(crate) fn read_positions(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyEr
             .collect(),
         other => Err(other.unexpected("a map")),
     }
-}
-
-/// Decodes the `ahead` entry of an `EREAD` reply. It lists the streams or partitions whose requested start position is
-/// beyond their end, each with its next version or sequence.
-///
-/// # Errors
-///
-/// Fails if `value` is an error or a different kind of reply.
-pub fn read_ahead(value: &Value) -> Result<Vec<(Bytes, u64)>, ReplyError> {
-    let fields = Fields::of(value)?;
-    if fields.keys().any(|key| key == "ahead") {
-        return read_positions(fields.get("ahead")?);
-    }
-    Ok(Vec::new())
 }
 
 /// Writes the start of the reply to `ESTREAMS`. The caller must then write the [streams](write_listed_stream).
@@ -146,10 +144,10 @@ pub(super) fn write_paging_fields<S: Sink + ?Sized>(sink: &mut S, cursor: &Curso
 }
 
 fn read_events(fields: &Fields<'_>) -> Result<Vec<Event>, ReplyError> {
-    fields.get("events")?.items()?.iter().map(Event::read).collect()
+    read_each(fields.get("events")?, Event::read)
 }
 
-pub(super) fn read_cursor(fields: &Fields<'_>) -> Result<Cursor, ReplyError> {
+fn read_cursor(fields: &Fields<'_>) -> Result<Cursor, ReplyError> {
     let cursor = fields.get("cursor")?;
     Cursor::from_word(&cursor.bytes()?).ok_or_else(|| cursor.unexpected("a cursor"))
 }
@@ -162,7 +160,13 @@ impl PulledEvents {
     /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        Ok(Self { events: read_events(&fields)?, next: read_positions(fields.get("next")?)? })
+        Ok(Self {
+            events: read_events(&fields)?,
+            next: read_positions(fields.get("next")?)?,
+            ahead: fields.find("ahead").map_or(Ok(Vec::new()), read_positions)?,
+            has_more: fields.find("has_more").map_or(Ok(false), Value::boolean)?,
+            trimmed: fields.count("trimmed")?,
+        })
     }
 }
 
@@ -179,7 +183,12 @@ impl EventPage {
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
         let has_more = fields.get("has_more")?.boolean()?;
-        Ok(Self { cursor: read_cursor(&fields)?, has_more, events: read_events(&fields)? })
+        Ok(Self {
+            cursor: read_cursor(&fields)?,
+            has_more,
+            events: read_events(&fields)?,
+            trimmed: fields.count("trimmed")?,
+        })
     }
 }
 
@@ -208,12 +217,7 @@ impl StreamPage {
 impl StreamInfo {
     /// Writes the reply.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        self.write_from(0, sink);
-    }
-
-    /// Writes the reply for a stream whose events before `first_version` are trimmed.
-    pub fn write_from<S: Sink + ?Sized>(&self, first_version: u64, sink: &mut S) {
-        sink.map(9 + usize::from(first_version > 0));
+        sink.map(9 + usize::from(self.first_version > 0));
         sink.word("stream_id");
         sink.bulk(&self.stream_id);
         sink.word("partition_key");
@@ -227,8 +231,8 @@ impl StreamInfo {
         sink.word("last_event_name");
         sink.bulk(&self.last_event_name);
         write_number(sink, "last_partition_sequence", self.last_partition_sequence);
-        if first_version > 0 {
-            write_number(sink, "first_version", first_version);
+        if self.first_version > 0 {
+            write_number(sink, "first_version", self.first_version);
         }
     }
 
@@ -252,6 +256,7 @@ impl StreamInfo {
             last_event_id: fields.get("last_event_id")?.uuid()?,
             last_event_name: fields.get("last_event_name")?.bytes()?,
             last_partition_sequence: fields.get("last_partition_sequence")?.number()?,
+            first_version: fields.count("first_version")?,
         }))
     }
 }
@@ -270,29 +275,27 @@ mod tests {
         #[test]
         fn eall_and_eread_replies_round_trip(
             events in prop::collection::vec(any_event(), 0..4),
-            has_more: bool,
+            (has_more, is_search, has_ahead) in any::<(bool, bool, bool)>(),
+            trimmed in 0..3_u64,
             next in prop::collection::vec(0..u64::MAX >> 1, 1..5),
         ) {
-            let cursor = Cursor { turn: 0, next: next.clone() };
-            let fields = || events.iter().map(Event::fields);
-            let value = Value::collect(|sink| {
-                PageHead::All { cursor: &cursor, has_more }.write_start(sink, events.len(), 0);
-                fields().for_each(|event| event.write_to(sink));
+            let write = |head: PageHead<'_>| Value::collect(|sink| {
+                head.write_start(sink, events.len(), trimmed);
+                events.iter().for_each(|event| event.view().write(None, sink));
+                head.write_end(sink, trimmed);
             });
-            let page = EventPage { cursor, has_more, events: events.clone() };
+            let cursor = Cursor { turn: 0, next: next.clone() };
+            let value = write(PageHead::All { cursor: &cursor, has_more });
+            let page = EventPage { cursor, has_more, events: events.clone(), trimmed };
             prop_assert_eq!(EventPage::read(&value), Ok(page.clone()));
             prop_assert_eq!(EventPage::read(&to_resp2(value)), Ok(page));
             let next: Vec<_> = next.iter().map(|at| (Bytes::from(at.to_string()), *at)).collect();
-            let ahead = if has_more { next.clone() } else { vec![] };
-            let value = Value::collect(|sink| {
-                let head = PageHead::Read { next: &next, ahead: &ahead, has_more: None };
-                head.write_start(sink, events.len(), 0);
-                fields().for_each(|event| event.write_to(sink));
-                head.write_end(sink, 0);
-            });
-            prop_assert_eq!(read_ahead(&value), Ok(ahead.clone()));
-            prop_assert_eq!(read_ahead(&to_resp2(value.clone())), Ok(ahead));
-            let pulled = PulledEvents { events: events.clone(), next };
+            let ahead = if has_ahead { next.clone() } else { vec![] };
+            let value = write(PageHead::Read { next: &next, ahead: &ahead, has_more: is_search.then_some(has_more) });
+            if is_search && trimmed == 0 {
+                prop_assert_eq!(Fields::of(&value).unwrap().keys().last(), Some("has_more"));
+            }
+            let pulled = PulledEvents { events: events.clone(), next, ahead, has_more: is_search && has_more, trimmed };
             prop_assert_eq!(PulledEvents::read(&value), Ok(pulled.clone()));
             prop_assert_eq!(PulledEvents::read(&to_resp2(value)), Ok(pulled));
         }
@@ -320,6 +323,7 @@ mod tests {
             last_event_id: Uuid::from_u128(4),
             last_event_name: "E".into(),
             last_partition_sequence: 5,
+            first_version: 1,
         };
         let value = Value::collect(|sink| info.write_to(sink));
         assert_eq!(StreamInfo::read(&value).as_ref(), Ok(&Some(info.clone())));

@@ -8,11 +8,9 @@ use uuid::Uuid;
 
 use crate::command::PushKind;
 use crate::error_code::ErrorCode;
-use crate::reply::event::Event;
-use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::event::{Event, EventView};
+use crate::reply::fields::ReplyError;
 use crate::reply::pull::{read_positions, write_positions};
-use crate::reply::tags::read_event_tags;
-use crate::reply::view::EventView;
 use crate::value::{Sink, Value};
 
 /// A decoded push frame of a subscription.
@@ -44,6 +42,15 @@ pub enum Frame {
         /// For each stream or partition that has not reached its requested start position, the version or sequence of
         /// its next event.
         ends: Vec<(Bytes, u64)>,
+    },
+    /// Reports that the subscription skipped trimmed events. It is sent only with `PUSH event`.
+    Trimmed {
+        /// The subscription that skipped the events.
+        subscription_id: Uuid,
+        /// The cursor (delivery number) that the subscription's next event will have.
+        next_cursor: u64,
+        /// For each stream id or partition, the number of skipped events that no earlier frame has reported.
+        counts: Vec<(Bytes, u64)>,
     },
     /// The subscription has ended.
     Ended {
@@ -93,18 +100,19 @@ pub fn write_event_frame<'a, S: Sink + ?Sized>(
     event.write(None, sink);
 }
 
-/// Decodes the tags of the event in a push frame. Returns an empty list if the frame is not a [`Frame::Event`].
-///
-/// # Errors
-///
-/// Fails if the value is not a frame, or if its event is malformed.
-pub fn read_frame_tags(frame: &Value) -> Result<Vec<Bytes>, ReplyError> {
-    match frame.items()? {
-        [kind, _, _, event] if matches!(kind.text()?, "message" | "event") => {
-            read_event_tags(&Fields::of(event)?)
-        }
-        _ => Ok(Vec::new()),
-    }
+/// Writes the `trimmed` frame for `count` skipped events of the stream or partition `source`.
+pub fn write_trimmed<S: Sink + ?Sized>(
+    sink: &mut S,
+    subscription_id: Uuid,
+    next_cursor: u64,
+    source: Bytes,
+    count: u64,
+) {
+    sink.push(4);
+    sink.word("trimmed");
+    sink.uuid(subscription_id);
+    sink.integer(next_cursor);
+    write_positions(sink, [(source, count)].into_iter());
 }
 
 /// Writes the `ahead` frame, which lists the streams or partitions whose requested start position is beyond their end.
@@ -161,6 +169,11 @@ impl Frame {
                 let ends = read_positions(ends)?;
                 return Ok(Self::Ahead { subscription_id, next_cursor, ends });
             }
+            ("trimmed", [id, cursor, counts]) => {
+                let (subscription_id, next_cursor) = (id.uuid()?, cursor.number()?);
+                let counts = read_positions(counts)?;
+                return Ok(Self::Trimmed { subscription_id, next_cursor, counts });
+            }
             ("error", _) => FrameEnd::Error,
             ("end", _) => FrameEnd::End,
             _ => return Err(fault()),
@@ -213,7 +226,7 @@ mod tests {
         fn event_frames_round_trip(event in any_event(), cursor in 0..u64::MAX >> 1) {
             for kind in [PushKind::Message, PushKind::Event] {
                 let value = Value::collect(|sink| {
-                    write_event_frame(sink, kind, ID, cursor, EventView { fields: event.fields(), tags: [], is_erased: false });
+                    write_event_frame(sink, kind, ID, cursor, event.view());
                 });
                 let event = Box::new(event.clone());
                 let frame = Frame::Event { subscription_id: ID, cursor, event };
@@ -251,6 +264,15 @@ mod tests {
         let ends: Vec<(Bytes, u64)> = vec![("user-1".into(), 0), ("7".into(), 3_951)];
         let value = Value::collect(|sink| write_ahead(sink, ID, 12, ends.clone().into_iter()));
         let frame = Frame::Ahead { subscription_id: ID, next_cursor: 12, ends };
+        assert_eq!(Frame::read(&value).as_ref(), Ok(&frame));
+        assert_eq!(Frame::read(&to_resp2(value)), Ok(frame));
+    }
+
+    #[test]
+    fn trimmed_frames_round_trip() {
+        let value = Value::collect(|sink| write_trimmed(sink, ID, 2, "s".into(), 3));
+        let counts = vec![("s".into(), 3)];
+        let frame = Frame::Trimmed { subscription_id: ID, next_cursor: 2, counts };
         assert_eq!(Frame::read(&value).as_ref(), Ok(&frame));
         assert_eq!(Frame::read(&to_resp2(value)), Ok(frame));
     }

@@ -3,12 +3,12 @@
 use uuid::Uuid;
 
 use crate::command::RetentionRule;
-use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::fields::{Fields, ReplyError, read_each};
 use crate::reply::group::{nullable_field, write_number, write_optional_number};
 use crate::value::{Sink, Value};
 
 /// The reply of `EERASE`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Erased {
     /// The number of events that are now erased, including those that an earlier command erased.
@@ -24,17 +24,14 @@ pub struct Erased {
     pub other_streams: u64,
     /// The number of partitions that could not be searched for other streams with the erased stream's id.
     pub unchecked_partitions: u64,
+    /// The partition keys of the other streams with the erased stream's id, if the user may read them.
+    pub other_keys: Vec<Uuid>,
 }
 
 impl Erased {
-    /// Writes the reply.
+    /// Writes the reply. The entries after `pending` are omitted if they are 0 or empty.
     pub fn write_to<S: Sink + ?Sized>(&self, sink: &mut S) {
-        self.write_with_keys(&[], sink);
-    }
-
-    /// Writes the reply, including `other_keys`: the partition keys of other streams with the erased stream's id. The
-    /// entries after `pending` are omitted if they are 0 or empty.
-    pub fn write_with_keys<S: Sink + ?Sized>(&self, other_keys: &[Uuid], sink: &mut S) {
+        let other_keys = &self.other_keys;
         let optional = [
             ("unreadable", self.unreadable),
             ("unchecked_partitions", self.unchecked_partitions),
@@ -53,17 +50,6 @@ impl Erased {
         }
     }
 
-    /// Decodes the partition keys of other streams that have the erased stream's id. The reply includes these keys only
-    /// if the user may read those streams.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `value` is an error or a different kind of reply.
-    pub fn read_other_keys(value: &Value) -> Result<Vec<Uuid>, ReplyError> {
-        let keys = Fields::of(value)?.find("other_keys").map(Value::items).transpose()?;
-        keys.unwrap_or_default().iter().map(Value::uuid).collect()
-    }
-
     /// Decodes the reply.
     ///
     /// # Errors
@@ -71,14 +57,16 @@ impl Erased {
     /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        let optional = |name: &str| fields.find(name).map_or(Ok(0), Value::number::<u64>);
         Ok(Self {
             erased: fields.get("erased")?.number()?,
             skipped: fields.get("skipped")?.number()?,
             pending: fields.get("pending")?.number()?,
-            unreadable: optional("unreadable")?,
-            other_streams: optional("other_streams")?,
-            unchecked_partitions: optional("unchecked_partitions")?,
+            unreadable: fields.count("unreadable")?,
+            other_streams: fields.count("other_streams")?,
+            unchecked_partitions: fields.count("unchecked_partitions")?,
+            other_keys: fields
+                .find("other_keys")
+                .map_or(Ok(Vec::new()), |it| read_each(it, Value::uuid))?,
         })
     }
 }

@@ -8,9 +8,8 @@ use uuid::Uuid;
 
 use crate::field::{EventField, FieldList};
 use crate::partition::PartitionId;
-use crate::reply::fields::{Fields, ReplyError};
-use crate::reply::gaps::{is_erased, trimmed_count};
-use crate::reply::tags::{read_event_tags, read_tags};
+use crate::reply::event::read_tags;
+use crate::reply::fields::{Fields, ReplyError, read_each};
 use crate::value::Value;
 
 /// The selected fields of one event. A field is `None` if it was not selected, or if the server sent null for it.
@@ -68,21 +67,6 @@ impl EventRow {
         Ok(row)
     }
 
-    fn read_map(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
-        let map = Fields::of(value)?;
-        let mut row = Self::default();
-        for field in fields.as_slice() {
-            if *field == EventField::Tags {
-                row.tags = Some(read_event_tags(&map)?);
-            } else if !field.is_always_present() {
-                row.set(*field, map.find(field.name()).unwrap_or(&Value::Null))?;
-            } else if *field != EventField::Payload || !is_erased(&map)? {
-                row.set(*field, map.get(field.name())?)?;
-            }
-        }
-        Ok(row)
-    }
-
     fn set(&mut self, field: EventField, value: &Value) -> Result<(), ReplyError> {
         if matches!(value, Value::Null) {
             return Ok(());
@@ -112,28 +96,11 @@ impl RowBatch {
     ///
     /// Fails if the reply is an error, or if its rows do not match `fields`.
     pub fn read(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
-        Self::read_with(value, |row| EventRow::read(row, fields))
-    }
-
-    /// Reads the reply to a scan without `FIELDS`, and keeps only `fields` of each event map.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the reply is an error, or if an event lacks one of the fields.
-    pub fn read_maps(value: &Value, fields: FieldList) -> Result<Self, ReplyError> {
-        Self::read_with(value, |map| EventRow::read_map(map, fields))
-    }
-
-    fn read_with(
-        value: &Value,
-        read_event: impl Fn(&Value) -> Result<EventRow, ReplyError>,
-    ) -> Result<Self, ReplyError> {
         let reply = Fields::of(value)?;
-        let rows = reply.get("events")?.items()?.iter().map(read_event);
         Ok(Self {
             has_more: reply.get("has_more")?.boolean()?,
-            trimmed: trimmed_count(&reply)?,
-            rows: rows.collect::<Result<_, _>>()?,
+            trimmed: reply.count("trimmed")?,
+            rows: read_each(reply.get("events")?, |row| EventRow::read(row, fields))?,
         })
     }
 }
@@ -164,32 +131,26 @@ mod tests {
             event_name: has(EventField::EventName).then_some(event.event_name),
             metadata: has(EventField::Metadata).then_some(event.metadata),
             payload: has(EventField::Payload).then_some(event.payload),
-            tags: has(EventField::Tags).then(Vec::new),
+            tags: has(EventField::Tags).then_some(event.tags),
         }
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn row_batch_decodes_the_selected_fields_from_both_arrays_and_maps(
+        fn row_batch_decodes_the_selected_fields(
             events in prop::collection::vec(any_event(), 0..4),
             fields in any_fields(),
             has_more: bool,
         ) {
             let with_rows = Value::collect(|sink| {
                 PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
-                events.iter().for_each(|event| event.fields().write_row(fields, [], sink));
-            });
-            let with_maps = Value::collect(|sink| {
-                PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
-                events.iter().for_each(|event| event.fields().write_to(sink));
+                events.iter().for_each(|event| event.view().write(Some(fields), sink));
             });
             let rows = events.into_iter().map(|event| selected(event, fields)).collect();
             let batch = RowBatch { has_more, trimmed: 0, rows };
             prop_assert_eq!(RowBatch::read(&with_rows, fields), Ok(batch.clone()));
-            prop_assert_eq!(RowBatch::read(&to_resp2(with_rows), fields), Ok(batch.clone()));
-            prop_assert_eq!(RowBatch::read_maps(&with_maps, fields), Ok(batch.clone()));
-            prop_assert_eq!(RowBatch::read_maps(&to_resp2(with_maps), fields), Ok(batch));
+            prop_assert_eq!(RowBatch::read(&to_resp2(with_rows), fields), Ok(batch));
         }
     }
 

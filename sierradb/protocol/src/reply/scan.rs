@@ -1,16 +1,20 @@
 //! Replies of EGET, ESCAN, EPSCAN, ESVER and EPSEQ.
 
-use crate::reply::event::{Event, EventFields};
-use crate::reply::fields::{Fields, ReplyError};
+use crate::reply::event::Event;
+use crate::reply::fields::{Fields, ReplyError, read_each};
 use crate::value::{Sink, Value};
 
 /// Reply of ESCAN and EPSCAN.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EventBatch {
     /// True if and only if the requested range has more events after this page.
     pub has_more: bool,
     /// The events, in scan order.
     pub events: Vec<Event>,
+    /// The number of trimmed events that the read skipped.
+    pub trimmed: u64,
+    /// The version or sequence of the next event, if the scan starts beyond it.
+    pub ahead: Option<u64>,
 }
 
 /// Writes the empty reply to a scan that starts past the end of its stream or partition. `end` is the version or
@@ -23,14 +27,6 @@ pub fn write_scan_ahead<S: Sink + ?Sized>(sink: &mut S, end: u64) {
     sink.array(0);
     sink.word("ahead");
     sink.integer(end);
-}
-
-/// Writes the reply to `EGET`: the event, or null.
-pub fn write_event<S: Sink + ?Sized>(sink: &mut S, found: Option<&EventFields<'_>>) {
-    match found {
-        Some(event) => event.write_to(sink),
-        None => sink.null(),
-    }
 }
 
 /// Decodes the reply to `EGET`.
@@ -74,10 +70,11 @@ impl EventBatch {
     /// Fails if `value` is an error or a different kind of reply.
     pub fn read(value: &Value) -> Result<Self, ReplyError> {
         let fields = Fields::of(value)?;
-        let events = fields.get("events")?.items()?.iter().map(Event::read);
         Ok(Self {
             has_more: fields.get("has_more")?.boolean()?,
-            events: events.collect::<Result<_, _>>()?,
+            events: read_each(fields.get("events")?, Event::read)?,
+            trimmed: fields.count("trimmed")?,
+            ahead: fields.find("ahead").map(Value::number).transpose()?,
         })
     }
 }
@@ -100,13 +97,13 @@ mod tests {
         ) {
             let value = Value::collect(|sink| {
                 PageHead::Scan { has_more }.write_start(sink, events.len(), 0);
-                events.iter().for_each(|event| event.fields().write_to(sink));
+                events.iter().for_each(|event| event.view().write(None, sink));
             });
-            let batch = EventBatch { has_more, events };
+            let batch = EventBatch { has_more, events, ..EventBatch::default() };
             prop_assert_eq!(EventBatch::read(&value), Ok(batch.clone()));
             prop_assert_eq!(EventBatch::read(&to_resp2(value)), Ok(batch.clone()));
-            let first = batch.events.first().map(Event::fields);
-            let value = Value::collect(|sink| write_event(sink, first.as_ref()));
+            let first = batch.events.first();
+            let value = first.map_or(Value::Null, |event| Value::collect(|sink| event.view().write(None, sink)));
             prop_assert_eq!(read_event(&value), Ok(batch.events.first().cloned()));
         }
     }
@@ -114,9 +111,8 @@ mod tests {
     #[test]
     fn reply_to_a_scan_past_the_end_has_no_events_and_reports_the_end_position() {
         let value = Value::collect(|sink| write_scan_ahead(sink, 7));
-        let empty = EventBatch { has_more: false, events: vec![] };
+        let empty = EventBatch { ahead: Some(7), ..EventBatch::default() };
         assert_eq!(EventBatch::read(&value), Ok(empty.clone()));
-        assert_eq!(Fields::of(&value).unwrap().get("ahead"), Ok(&Value::Integer(7)));
         assert_eq!(EventBatch::read(&to_resp2(value)), Ok(empty));
     }
 

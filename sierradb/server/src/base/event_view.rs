@@ -1,7 +1,7 @@
 //! Converts stored events to `EventView`, from which replies and push frames are written.
 
 use sierradb::{EventRecord, EventRef};
-use sierradb_protocol::reply::{EventFields, EventView, TaggedEvent};
+use sierradb_protocol::reply::{EventFields, EventView};
 
 /// Event times are kept in nanoseconds and shown in milliseconds.
 pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
@@ -39,10 +39,4 @@ pub(crate) fn view_borrowed<'a>(
     event: &EventRef<'a>,
 ) -> EventView<'a, impl Iterator<Item = &'a [u8]>> {
     view!(event)
-}
-
-/// Returns the view of an event that a tool has received from a server.
-pub(crate) fn view_received(event: &TaggedEvent) -> EventView<'_, impl Iterator<Item = &[u8]>> {
-    let tags = event.tags.iter().map(|tag| &**tag);
-    EventView { fields: event.fields(), tags, is_erased: event.is_erased }
 }

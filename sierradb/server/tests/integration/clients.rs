@@ -8,7 +8,6 @@ mod examples;
 mod follow;
 mod foreign;
 mod gaps;
-mod groups;
 mod guide;
 mod identity;
 pub(crate) mod programs;

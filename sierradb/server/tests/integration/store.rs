@@ -21,7 +21,7 @@ use sierradb_client::store::{
     Start, Store, TraceContext, WorkerOptions,
 };
 use sierradb_client::testing::{Server, ServerOptions};
-use sierradb_client::{ErasureCursor, KeyRule, RetentionRule, blocking};
+use sierradb_client::{ErasureCursor, EventBatch, KeyRule, RetentionRule, blocking};
 
 use crate::process::BINARY;
 
@@ -258,8 +258,8 @@ fn events_and_snapshots_can_have_another_format() {
     store.admin().trim("a", 100).unwrap();
     assert_eq!(store.load(&sum, "a").unwrap().state, 200);
 
-    let client = blocking::SierraClient::connect(&format!("redis://{}", server.address())).unwrap();
-    assert_eq!(client.load("a", "sum", 100).unwrap().state.unwrap(), vec![200]);
+    let saved = EventBatch::read(&store.call(["ESCAN", "snapshot-a", "-", "+"]).unwrap()).unwrap();
+    assert_eq!(saved.events[0].payload, vec![200]);
 }
 
 #[test]
@@ -311,8 +311,11 @@ fn an_admin_manages_retention_rules_and_inspects_the_cluster() {
     }
 
     let status = admin.cluster_status().unwrap();
-    assert_eq!(admin.nodes().unwrap().len(), 1);
-    assert_eq!(admin.buckets().unwrap().len(), usize::from(status.buckets));
+    assert!(status.is_ready && status.nodes_total == 1);
+    let (nodes, buckets) = (admin.nodes().unwrap(), admin.buckets().unwrap());
+    assert_eq!((nodes.len(), &*nodes[0].status), (1, "up"));
+    assert_eq!(buckets.len(), usize::from(status.buckets));
+    assert_eq!(buckets.iter().map(|it| it.partitions.len()).sum::<usize>(), 32);
     admin.transfer_leader(0, status.node_id).unwrap();
     assert_eq!(admin.leaders().unwrap()[0].leader, Some(status.node_id));
     assert!(matches!(admin.transfer_leader(0, 9), Err(Error::Invalid { .. })));

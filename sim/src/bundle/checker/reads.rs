@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{EAll, FollowFrom, ReadSources, StreamSource};
-use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedBatch, TaggedEvent};
+use sierradb_protocol::reply::{Event, EventBatch, EventPage, PulledEvents};
 use sierradb_protocol::{Command, Filter, PartitionSelector, Range, StreamId, Value};
 use uuid::Uuid;
 
@@ -80,10 +80,10 @@ impl ReplayChecker {
     /// Checks that returned events are visible, wanted and equal to the stored ones.
     pub(super) fn check_events(
         &self,
-        events: &[TaggedEvent],
+        events: &[Event],
         wanted: &ReadFilter,
     ) -> CheckResult<Vec<SeenEvent>> {
-        let check = |event: &TaggedEvent| {
+        let check = |event: &Event| {
             let found = to_seen_event(event);
             let stored = self.stored_event(event.event_id).cloned().map(|it| {
                 let it = if found.is_erased { it.into_erased() } else { it };
@@ -112,7 +112,7 @@ impl ReplayChecker {
             let may_lack = stored.is_none_or(|it| self.removal_window().may_hide(it.position()));
             return require(may_lack, "acked", "lost", || format!("event {id} was not found"));
         }
-        let event = TaggedEvent::read(reply).map_err(parse_violation(reply))?;
+        let event = Event::read(reply).map_err(parse_violation(reply))?;
         require(event.event_id == id, "invention", "event", || {
             format!("it returned {} for {id}", event.event_id)
         })?;
@@ -126,8 +126,8 @@ impl ReplayChecker {
         is_reversed: bool,
         reply: &Value,
     ) -> CheckResult {
-        let TaggedBatch { has_more, trimmed, events, .. } =
-            TaggedBatch::read(reply).map_err(parse_violation(reply))?;
+        let EventBatch { has_more, trimmed, events, .. } =
+            EventBatch::read(reply).map_err(parse_violation(reply))?;
         let (mut events, len) =
             (self.check_events(&events, &ReadFilter::default())?, source_len(source));
         if is_reversed {
@@ -139,7 +139,7 @@ impl ReplayChecker {
     }
 
     fn check_eall(&self, all: &EAll, wanted: &ReadFilter, reply: &Value) -> CheckResult {
-        let page = FoundPage::read(reply).map_err(parse_violation(reply))?;
+        let page = EventPage::read(reply).map_err(parse_violation(reply))?;
         let span = |partition: u16| {
             let [start, next] = [&all.cursor, &page.cursor]
                 .map(|it| it.next.get(usize::from(partition)).copied().unwrap_or(0));
@@ -154,7 +154,7 @@ impl ReplayChecker {
         wanted: &ReadFilter,
         reply: &Value,
     ) -> CheckResult {
-        let found = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let found = PulledEvents::read(reply).map_err(parse_violation(reply))?;
         let span = |&(partition, start): &(u16, Option<u64>)| {
             let start = start.unwrap_or_else(|| self.partition_end(partition));
             let next = found.next.iter().find(|(name, _)| *name == partition.to_string());
@@ -169,7 +169,7 @@ impl ReplayChecker {
         from: &FollowFrom<StreamId>,
         reply: &Value,
     ) -> CheckResult {
-        let found = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let found = PulledEvents::read(reply).map_err(parse_violation(reply))?;
         let events = self.check_events(&found.events, &ReadFilter::default())?;
         for ((it, start), (_, next)) in from.stream_starts(sources).zip(&found.next) {
             let partition = self.partition_of_stream(&it.stream_id, it.partition_key);
@@ -186,7 +186,7 @@ impl ReplayChecker {
         &self,
         spans: impl Iterator<Item = SequenceSpan>,
         wanted: &ReadFilter,
-        events: &[TaggedEvent],
+        events: &[Event],
     ) -> CheckResult {
         let (events, window, mut total) =
             (self.check_events(events, wanted)?, self.removal_window(), 0);

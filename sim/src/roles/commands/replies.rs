@@ -1,7 +1,7 @@
 //! Builds expected replies and compares actual replies with them, including the RESP type of every element.
 
 use bytes::Bytes;
-use sierradb_protocol::reply::{Fields, TaggedEvent};
+use sierradb_protocol::reply::{Event, Fields};
 use sierradb_protocol::{ErrorCode, EventField, FieldList, Refusal, Value};
 use uuid::Uuid;
 
@@ -95,7 +95,7 @@ impl<'a> Reply<'a> {
 
     /// Reads an event map, and checks it against the ledger and the log.
     pub(super) fn check_event(self, world: &Oracle, wanted: &ReadFilter) -> CheckResult<SeenEvent> {
-        let event = TaggedEvent::read(self.value).map_err(|_| self.format_violation())?;
+        let event = Event::read(self.value).map_err(|_| self.format_violation())?;
         let seen = replies::to_seen_event(&event);
         let is_shown = |(name, _): &(&str, Value)| *name != "tags" || !seen.tags.is_empty();
         let marker = seen.is_erased.then_some(("erased", Value::Boolean(true)));

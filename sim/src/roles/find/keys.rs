@@ -3,7 +3,7 @@
 
 use sierradb_io::Prng;
 use sierradb_protocol::id::default_partition_key;
-use sierradb_protocol::reply::{FoundEvents, TaggedBatch};
+use sierradb_protocol::reply::{EventBatch, PulledEvents};
 use sierradb_protocol::{PartitionId, Value};
 use uuid::Uuid;
 
@@ -71,8 +71,8 @@ pub(super) async fn check_key_rule(
 
 /// Returns the stream length that a reply implies: its stream version plus one, or 0 if it has no version.
 fn reported_stream_len(reply: &Value) -> u64 {
-    let events = TaggedBatch::read(reply).map(|it| it.events);
-    let version = match events.or_else(|_| FoundEvents::read(reply).map(|it| it.events)) {
+    let events = EventBatch::read(reply).map(|it| it.events);
+    let version = match events.or_else(|_| PulledEvents::read(reply).map(|it| it.events)) {
         Ok(events) => events.first().map(|it| it.stream_version),
         Err(_) => field(reply, "stream_version").number().or(reply.number()).ok(),
     };

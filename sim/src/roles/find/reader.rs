@@ -2,7 +2,7 @@
 
 use sierradb_io::Prng;
 use sierradb_protocol::command::{Command, EAll, EPSub, ERead, ReadSources};
-use sierradb_protocol::reply::{FoundEvents, FoundPage, TrimmedFrame};
+use sierradb_protocol::reply::{EventPage, Frame, PulledEvents};
 use sierradb_protocol::{Cursor, Key, Value};
 
 use super::pick;
@@ -127,11 +127,11 @@ pub(super) async fn read(words: &Vocabulary<'_>, machine: usize, rng: &mut Prng)
         }
         let unreadable = replies::parse_violation(&reply);
         let (events, next, has_more) = if matches!(form, ReadKind::All | ReadKind::Ordered) {
-            let page = FoundPage::read(&reply).map_err(unreadable)?;
+            let page = EventPage::read(&reply).map_err(unreadable)?;
             turn = page.cursor.turn;
             (page.events, page.cursor.next, page.has_more)
         } else {
-            let page = FoundEvents::read(&reply).map_err(unreadable)?;
+            let page = PulledEvents::read(&reply).map_err(unreadable)?;
             (page.events, page.next.iter().map(|it| it.1).collect(), page.has_more)
         };
         let events = events.iter().map(replies::to_seen_event);
@@ -199,7 +199,7 @@ pub(super) async fn test_subscription(
                 format!("{wanted:?} in {owed:?}")
             });
         };
-        if TrimmedFrame::read(&frame).is_ok_and(|it| it.is_some()) {
+        if matches!(Frame::read(&frame), Ok(Frame::Trimmed { .. })) {
             continue;
         }
         let Some(event) = replies::pushed_event(&frame)? else {

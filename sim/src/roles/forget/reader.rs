@@ -4,8 +4,7 @@
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::reply::{
-    FoundEvents, FoundPage, StreamInfo, TaggedEvent, TrimmedFrame, read_first_version,
-    read_position, read_trimmed,
+    Event, EventPage, Fields, Frame, PulledEvents, StreamInfo, read_position,
 };
 use sierradb_protocol::{Cursor, Value};
 use uuid::Uuid;
@@ -164,7 +163,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    fn check_events(&self, events: &[TaggedEvent]) -> CheckResult<Vec<SeenEvent>> {
+    fn check_events(&self, events: &[Event]) -> CheckResult<Vec<SeenEvent>> {
         let seen = events.iter().map(replies::to_seen_event);
         seen.map(|it| self.world.check_event(&it).map(|_| it)).collect()
     }
@@ -186,23 +185,34 @@ impl Client<'_> {
         require_reply(is_right, "trimmed", "it", reply)?;
         let disk_log = &self.world.disk_log.borrow();
         let ends = (query.least, disk_log.event_ids(partition, query.stream_id).len() as u64);
-        let trimmed = read_trimmed(reply).map_err(parse_violation(reply))?;
+        let trimmed = Fields::of(reply).and_then(|it| it.count("trimmed"));
+        let trimmed = trimmed.map_err(parse_violation(reply))?;
         let scan = ScanSummary { range: query.range.clone(), is_reversed, ends, has_more, trimmed };
         ReadChecker { disk_log, floors: &query.floors, partition, stream: query.stream_id }
             .check_scan(&scan, &events)
     }
 
     fn check_page(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
-        let (events, spans, has_more): (_, Vec<_>, _) = if query.kind == Pull {
-            let page = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let (events, spans, has_more, trimmed): (_, Vec<_>, _, _) = if query.kind == Pull {
+            let page = PulledEvents::read(reply).map_err(parse_violation(reply))?;
             let spans =
                 page.next.iter().map(|it| (query.stream.partition, query.range.start..it.1));
-            (self.check_events(&page.events)?, spans.collect(), !page.events.is_empty())
+            (
+                self.check_events(&page.events)?,
+                spans.collect(),
+                !page.events.is_empty(),
+                page.trimmed,
+            )
         } else {
-            let page = FoundPage::read(reply).map_err(parse_violation(reply))?;
+            let page = EventPage::read(reply).map_err(parse_violation(reply))?;
             let ranges =
                 query.cursor.iter().zip(&page.cursor.next).map(|(start, next)| *start..*next);
-            (self.check_events(&page.events)?, (0..).zip(ranges).collect(), page.has_more)
+            (
+                self.check_events(&page.events)?,
+                (0..).zip(ranges).collect(),
+                page.has_more,
+                page.trimmed,
+            )
         };
         let (disk_log, mut passed) = (&self.world.disk_log.borrow(), 0);
         let has_all =
@@ -213,12 +223,12 @@ impl Client<'_> {
             passed +=
                 read.check_span(range, events.iter().filter(|it| it.partition == partition))?;
         }
-        let is_right = read_trimmed(reply) == Ok(passed) && (has_more || has_all);
+        let is_right = trimmed == passed && (has_more || has_all);
         require_reply(is_right, "trimmed", "it", reply)
     }
 
     fn check_tagged(&self, query: &Query<'_>, reply: &Value) -> CheckResult {
-        let page = FoundEvents::read(reply).map_err(parse_violation(reply))?;
+        let page = PulledEvents::read(reply).map_err(parse_violation(reply))?;
         let (events, next) =
             (self.check_events(&page.events)?, page.next.first().map_or(0, |it| it.1));
         let (disk_log, has_tag) =
@@ -245,7 +255,7 @@ impl Client<'_> {
         let (fault, stream) = (parse_violation(reply), query.stream);
         let mut found = Vec::new();
         if query.kind == Get && *reply != Value::Null {
-            found = self.check_events(&[TaggedEvent::read(reply).map_err(fault)?])?;
+            found = self.check_events(&[Event::read(reply).map_err(fault)?])?;
         } else if query.kind == Info {
             let info = StreamInfo::read(reply).map_err(fault)?;
             let place = (stream.partition, stream.name.clone());
@@ -257,9 +267,9 @@ impl Client<'_> {
         found.iter().try_for_each(|it| window.check(it))?;
         let first = match query.kind {
             Info => {
-                let last =
-                    StreamInfo::read(reply).map_err(fault)?.map_or(0, |it| it.stream_version);
-                Some(read_first_version(reply).map_err(fault)?).filter(|first| *first != last + 1)
+                let info = StreamInfo::read(reply).map_err(fault)?;
+                let (first, last) = info.map_or((0, 0), |it| (it.first_version, it.stream_version));
+                Some(first).filter(|first| *first != last + 1)
             }
             Seek => {
                 let time_ms = query.event.timestamp_ns / 1_000_000;
@@ -287,8 +297,10 @@ impl Client<'_> {
         link.request_line(&line).await;
         let (mut next, mut reported, mut passed) = (0, 0, 0);
         while let Some(frame) = link.next(LISTEN_MS).await {
-            if let Some(gap) = TrimmedFrame::read(&frame).map_err(parse_violation(&frame))? {
-                reported += gap.counts.iter().map(|it| it.1).sum::<u64>();
+            if let Frame::Trimmed { counts, .. } =
+                Frame::read(&frame).map_err(parse_violation(&frame))?
+            {
+                reported += counts.iter().map(|it| it.1).sum::<u64>();
                 continue;
             }
             let Some(event) = replies::pushed_event(&frame)? else { break };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sierradb_protocol::reply::FoundPage;
+use sierradb_protocol::reply::EventPage;
 use sierradb_protocol::{ErrorCode, Value};
 use tokio::sync::MutexGuard;
 use uuid::Uuid;
@@ -39,7 +39,7 @@ impl OldClientState {
         let (mut cursor, mut positions) = ("0".to_owned(), Positions::new());
         for count in PAGES {
             let reply = link.request_line(&format!("EALL {cursor} COUNT {count}")).await;
-            let Some(page) = reply.and_then(|it| FoundPage::read(&it).ok()) else { break };
+            let Some(page) = reply.and_then(|it| EventPage::read(&it).ok()) else { break };
             let next = (0..env.ctx.world.partitions).zip(page.cursor.next.iter().copied());
             positions.extend(next.filter(|(_, next)| *next > 0));
             cursor = page.cursor.to_string();
@@ -145,7 +145,7 @@ async fn check_suggested_cursor(
 
 /// Returns the sequence of each partition's first event in an `EALL` reply.
 fn first_sequences(env: &ActorEnv, reply: &Value) -> CheckResult<Positions> {
-    let page = FoundPage::read(reply)
+    let page = EventPage::read(reply)
         .map_err(|error| Violation::new("era", "cursor-refused", error.to_string()))?;
     let mut firsts = Positions::new();
     for event in page.events.iter().map(to_seen_event) {

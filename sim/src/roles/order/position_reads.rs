@@ -3,7 +3,7 @@
 
 use sierradb_io::Prng;
 use sierradb_protocol::command::{AllStart, EAll, EGet, ERead, ReadSources};
-use sierradb_protocol::reply::{Fields, FoundEvents, FoundPage, TaggedEvent};
+use sierradb_protocol::reply::{Event, EventPage, Fields, PulledEvents};
 use sierradb_protocol::{Command, Filter, Key, Position, Selector, Value};
 use uuid::Uuid;
 
@@ -83,7 +83,7 @@ impl PositionReader<'_> {
             let Some(reply) = self.request(Command::EAll(read.clone())).await? else {
                 break;
             };
-            let page = FoundPage::read(&reply).map_err(replies::parse_violation(&reply))?;
+            let page = EventPage::read(&reply).map_err(replies::parse_violation(&reply))?;
             let events = self.check_events(&page.events)?;
             let maps = Fields::of(&reply).and_then(|it| it.get("events")?.items());
             for (event, map) in events.iter().zip(maps.map_err(replies::parse_violation(&reply))?) {
@@ -148,7 +148,7 @@ impl PositionReader<'_> {
             let Some(reply) = self.request(Command::ERead(read.clone())).await? else {
                 break;
             };
-            let page = FoundEvents::read(&reply).map_err(replies::parse_violation(&reply))?;
+            let page = PulledEvents::read(&reply).map_err(replies::parse_violation(&reply))?;
             let (events, next) =
                 (self.check_events(&page.events)?, page.next.first().map_or(0, |it| it.1));
             let span = SequenceSpan { partition: event.partition, start, next };
@@ -162,7 +162,7 @@ impl PositionReader<'_> {
         Ok(())
     }
 
-    fn check_events(&self, events: &[TaggedEvent]) -> CheckResult<Vec<SeenEvent>> {
+    fn check_events(&self, events: &[Event]) -> CheckResult<Vec<SeenEvent>> {
         let world = &self.env.ctx.world;
         world.read_disks()?;
         let take = |event| {

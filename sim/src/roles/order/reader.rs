@@ -1,7 +1,7 @@
 //! Sends `EALL … ORDERED`, and checks each page and each error. [`crate::oracle::order`] checks the order across pages.
 
 use sierradb_io::Prng;
-use sierradb_protocol::reply::FoundPage;
+use sierradb_protocol::reply::EventPage;
 use sierradb_protocol::{Cursor, ErrorCode, Value};
 
 use crate::disks::DIR;
@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
         &mut self,
         cursor: &Cursor,
         rng: &mut Prng,
-    ) -> CheckResult<Option<FoundPage>> {
+    ) -> CheckResult<Option<EventPage>> {
         let Some(mut link) = self.link.take().filter(Link::is_open) else { return Ok(None) };
         let host = &self.env.fleet().machine(link.machine).host;
         let sent = SentRequest {
@@ -163,9 +163,9 @@ impl<'a> Reader<'a> {
         cursor: &Cursor,
         count: usize,
         reply: &Value,
-    ) -> CheckResult<FoundPage> {
+    ) -> CheckResult<EventPage> {
         let (ctx, world) = (&self.env.ctx, &self.env.ctx.world);
-        let page = FoundPage::read(reply)
+        let page = EventPage::read(reply)
             .map_err(|error| Violation::new("wire", "reply", error.to_string()))?;
         let events: Vec<SeenEvent> = page.events.iter().map(replies::to_seen_event).collect();
         let mut next = cursor.next.clone();

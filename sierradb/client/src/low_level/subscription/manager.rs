@@ -3,31 +3,28 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use sierradb_protocol::command::{EPSub, ESub, FollowFrom, PushKind, StreamSource};
+use sierradb_protocol::command::{EPSub, ESub, FollowFrom, StreamSource};
 use sierradb_protocol::reply::PulledEvents;
-use sierradb_protocol::{Filter, PartitionId, PartitionSelector, PartitionSet, StreamId};
+use sierradb_protocol::{PartitionId, PartitionSelector, PartitionSet, StreamId};
 use tokio::sync::Mutex;
 
 use super::{Subscription, SubscriptionHub, SubscriptionManager};
-use crate::low_level::any_command::SierraAnyCommandExt;
-use crate::low_level::client::SierraClient;
 use crate::base::error::ClientError;
-use crate::base::limits::{CONNECT_TIMEOUT, SUBSCRIPTION_WINDOW};
+use crate::base::system::runtime;
+use crate::low_level::client::SierraClient;
+use crate::low_level::commands::SierraAsyncClientExt;
+use crate::low_level::limits::SUBSCRIPTION_WINDOW;
 use crate::low_level::positions::Positions;
-use crate::base::system::{Backoff, runtime};
+use crate::low_level::retry::last_error;
 
 impl SubscriptionManager {
     pub(crate) async fn open(client: SierraClient) -> Result<Self, ClientError> {
+        let how = client.connect_options();
         let hub =
             Arc::new(SubscriptionHub { client, runtime: runtime(), connection: Mutex::default() });
-        let mut attempts = Backoff::new(hub.client.retry_period().min(CONNECT_TIMEOUT));
-        loop {
-            match hub.connection().await {
-                Ok(_) => return Ok(Self { hub }),
-                Err(error) if error.is_transient() && attempts.wait_for_retry().await => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let connect = |attempt| hub.connection(attempt);
+        hub.client.connections.retry(how, connect).await.map_err(last_error)?;
+        Ok(Self { hub })
     }
 
     /// Subscribes to the new events of a stream that has the default partition key.
@@ -66,7 +63,7 @@ impl SubscriptionManager {
         let source =
             |id: &&str| Ok(StreamSource { stream_id: StreamId::new(*id)?, partition_key: None });
         let sources = ids.iter().map(source).collect::<Result<_, ClientError>>()?;
-        self.esub(ESub { sources, from, window: None, push: PushKind::Event }).await
+        self.esub(ESub::new(sources, from)).await
     }
 
     /// Subscribes to all partitions, starting at `sequence` (inclusive) in each. `Some(0)` delivers all events, and
@@ -80,8 +77,7 @@ impl SubscriptionManager {
         sequence: Option<u64>,
     ) -> Result<Subscription, ClientError> {
         let from = sequence.map_or(FollowFrom::Latest, FollowFrom::At);
-        let partitions = PartitionSet::All;
-        self.epsub(EPSub { push: PushKind::Event, ..EPSub::new(partitions, from) }).await
+        self.epsub(EPSub::new(PartitionSet::All, from)).await
     }
 
     /// Subscribes to all partitions, each starting at its sequence in `positions` (inclusive). Partitions that are not
@@ -102,13 +98,12 @@ impl SubscriptionManager {
             [] => FollowFrom::At(0),
             _ => FollowFrom::Map { entries, default: Some(0) },
         };
-        let partitions = PartitionSet::All;
-        self.epsub(EPSub { push: PushKind::Event, ..EPSub::new(partitions, from) }).await
+        self.epsub(EPSub::new(PartitionSet::All, from)).await
     }
 
     /// Subscribes to streams with a full `ESUB` request.
     ///
-    /// The client ignores `request.push`. The window defaults to [`SUBSCRIPTION_WINDOW`] and is capped at that value.
+    /// The client ignores `request.push`. The default window is 1,024 events, which is also the maximum.
     ///
     /// # Errors
     ///
@@ -120,35 +115,19 @@ impl SubscriptionManager {
         self.subscribe(Positions::for_streams(request)?, window).await
     }
 
-    /// Subscribes to partitions with a full `EPSUB` request. `push` and `window` are treated as in
-    /// [`SubscriptionManager::esub`].
+    /// Subscribes to partitions with a full `EPSUB` request, which can have a filter. `push` and `window` are treated as
+    /// in [`SubscriptionManager::esub`].
     ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects the request or the connection fails.
-    pub async fn epsub(&mut self, request: EPSub) -> Result<Subscription, ClientError> {
-        let filter = request.filter.clone();
-        self.epsub_filtered(request, filter).await
-    }
-
-    /// Subscribes to the events of some partitions that match a [`Filter`] or a single [`Selector`](crate::Selector).
-    /// Otherwise it works like [`SubscriptionManager::epsub`]. Use [`Subscription::next_event`] to receive tags.
-    ///
-    /// After a reconnect, the server searches each partition again from its last delivered event.
+    /// With a filter, the server searches each partition again after a reconnect, from its last delivered event.
     ///
     /// # Errors
     ///
     /// Fails if the filter is invalid, the server rejects the request, or the connection fails.
-    pub async fn epsub_filtered(
-        &mut self,
-        request: EPSub,
-        filter: impl Into<Filter>,
-    ) -> Result<Subscription, ClientError> {
-        let filter = filter.into();
-        filter.check()?;
+    pub async fn epsub(&mut self, request: EPSub) -> Result<Subscription, ClientError> {
+        request.filter.check()?;
         let window = clamp_window(request.window);
         let request = EPSub { window: Some(window), ..request };
-        self.subscribe(Positions::for_partitions(request, filter), window).await
+        self.subscribe(Positions::for_partitions(request), window).await
     }
 
     async fn subscribe(
@@ -158,7 +137,7 @@ impl SubscriptionManager {
     ) -> Result<Subscription, ClientError> {
         let hub = Arc::clone(&self.hub);
         if let Some(question) = positions.start_request() {
-            let answer = hub.client.run_any(question).await?;
+            let answer = hub.client.run(question).await?;
             positions.apply_start_reply(&PulledEvents::read(&answer)?);
         }
         let feed = Some(hub.subscribe(positions.subscribe_command()).await?);

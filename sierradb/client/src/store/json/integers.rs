@@ -9,10 +9,10 @@ use serde_json::{Error, Value};
 
 /// The digits for the bits of each float that stands for an integer.
 #[derive(Default)]
-pub(in crate::store) struct LargeIntegers(BTreeMap<u64, String>);
+pub(crate) struct LargeIntegers(BTreeMap<u64, String>);
 
 impl LargeIntegers {
-    pub(in crate::store) fn parse(json: &[u8]) -> Result<(Value, Self), Error> {
+    pub(crate) fn parse(json: &[u8]) -> Result<(Value, Self), Error> {
         let value = serde_json::from_slice(json)?;
         let (mut large, mut taken) = (BTreeMap::new(), BTreeSet::new());
         replace_numbers(json, |text, bits| {
@@ -44,7 +44,7 @@ impl LargeIntegers {
         Ok((serde_json::from_slice(&json)?, Self(digits)))
     }
 
-    pub(in crate::store) fn write(&self, value: &Value) -> Result<Vec<u8>, Error> {
+    pub(crate) fn write(&self, value: &Value) -> Result<Vec<u8>, Error> {
         let json = serde_json::to_vec(value)?;
         if self.0.is_empty() {
             return Ok(json);

@@ -7,16 +7,15 @@ use std::sync::Arc;
 use sierradb_protocol::Position;
 
 use super::{Source, cursor_after, position_of};
-use crate::low_level::group::milliseconds;
+use crate::base::system::{Stopwatch, milliseconds};
+use crate::connection::convert::words;
+use crate::connection::router::Target;
 use crate::store::error::Error;
 use crate::store::event::RawEvent;
 use crate::store::filter;
 use crate::store::handler::{HandlerError, HandlerFuture, WorkerContext, failure_delay};
 use crate::store::limits::{MARK_INTERVAL, PAGE_EVENTS, UNSAVED_MARKS_MAX, WORKER_BLOCK_TIME};
 use crate::store::read::OrderedPage;
-use crate::connection::router::Target;
-use crate::store::session::words;
-use crate::base::system::Stopwatch;
 
 /// Decodes events, and passes them to the application with the old and the new mark.
 pub(super) type Commit = Arc<

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use sierradb_client::{StreamInfo, TaggedEvent};
-use sierradb_protocol::reply::TaggedBatch;
+use sierradb_client::{Event, StreamInfo};
+use sierradb_protocol::reply::EventBatch;
 
 use crate::error::{PageError, Result};
 use crate::limits::READ_EVENTS;
@@ -30,7 +30,7 @@ pub struct DumpLine<'a> {
 /// What a line of a download describes.
 pub enum DumpContent<'a> {
     /// An event.
-    Event(&'a TaggedEvent),
+    Event(&'a Event),
     /// The trimmed start of a stream.
     Trim {
         /// The stream.
@@ -61,10 +61,11 @@ impl Lines {
     /// Selects the stream of the request, up to its current version.
     pub(super) async fn of_stream(visit: &mut PageRequest) -> Result<Self> {
         let server = visit.server().await?;
-        let (info, first) = fetch_info(&server, &visit.link)
+        let info = fetch_info(&server, &visit.link)
             .await?
             .ok_or_else(|| PageError::NotFound("This stream has no events.".to_owned()))?;
         let (id, end) = (visit.link.require("stream")?.to_owned(), info.stream_version + 1);
+        let first = info.first_version;
         let trimmed = (first > 0).then(|| Box::new(info));
         let count = end.saturating_sub(first) + u64::from(trimmed.is_some());
         let source = ListSource::for_stream(server, &visit.link)?;
@@ -149,7 +150,7 @@ impl Lines {
     }
 }
 
-async fn read_row(source: &ListSource, place: ListPosition) -> Result<TaggedEvent> {
+async fn read_row(source: &ListSource, place: ListPosition) -> Result<Event> {
     match source.read_event(place).await {
         Err(PageError::Trimmed | PageError::NotFound(_)) => Err(removed_row_error()),
         event => event,
@@ -161,11 +162,11 @@ async fn read_versions(
     source: &ListSource,
     stream: &str,
     versions: &mut Range<u64>,
-) -> Result<Vec<TaggedEvent>> {
+) -> Result<Vec<Event>> {
     let [first, last, count] =
         [versions.start, versions.end.saturating_sub(1), READ_EVENTS].map(|it| it.to_string());
     let reply = source.call(&["ESCAN", stream, &first, &last, "COUNT", &count], &[]).await?;
-    let events = TaggedBatch::read(&reply)?.events;
+    let events = EventBatch::read(&reply)?.events;
     if events.is_empty() || !events.iter().all(|it| versions.next() == Some(it.stream_version)) {
         return Err(PageError::Busy(
             "Events of this stream were trimmed during the download, or are missing. Try again, or use sierradb dump.",

@@ -26,9 +26,7 @@ use sierradb_io::{Io, site};
 use sierradb_protocol::command::{
     EPScan, EPSeek, EPSeq, ERead, ESVer, EScan, ESeek, FollowFrom, ReadSources,
 };
-use sierradb_protocol::reply::{
-    Event, FoundEvents, ReplyError, TaggedBatch, TaggedEvent, read_position, read_trimmed,
-};
+use sierradb_protocol::reply::{Event, EventBatch, PulledEvents, ReplyError, read_position};
 use sierradb_protocol::{
     Command, ErrorCode, PartitionId, PartitionItem, PartitionSelector, PartitionSet, Position,
     Range, RangeEnd, RangeStart, Selector, StreamId, escape_controls,
@@ -36,7 +34,6 @@ use sierradb_protocol::{
 
 use uuid::Uuid;
 
-use crate::base::event_view::view_received;
 use crate::cli::output::{EXIT_CORRUPT, EXIT_FAILED};
 use crate::cli::tool::dump::coverage::Coverage;
 use crate::cli::tool::dump::printer::Printer;
@@ -68,7 +65,7 @@ struct BoundedSource {
 }
 
 struct Page {
-    events: Vec<TaggedEvent>,
+    events: Vec<Event>,
     /// The version or sequence at which the next page starts, or `None` at the end of the stream or partition.
     next: Option<u64>,
     /// The number of trimmed events that the read skipped, whether or not they match the filter.
@@ -279,7 +276,7 @@ struct Dumper<'a, 'o> {
     /// Set if the dump has trims.
     coverage: Option<Coverage>,
     /// The events of the current transaction. They are printed at its end, because a trim line may have to precede them.
-    transaction: Vec<TaggedEvent>,
+    transaction: Vec<Event>,
 }
 
 impl Dumper<'_, '_> {
@@ -334,7 +331,7 @@ impl Dumper<'_, '_> {
     }
 
     /// Prints `event` if it passes the filters.
-    async fn print(&mut self, event: TaggedEvent) -> Result<(), DumpError> {
+    async fn print(&mut self, event: Event) -> Result<(), DumpError> {
         if self.filter.is_in_time_range(&event) && self.matches_filter(&event) {
             if self.transaction.last().is_some_and(|it| it.transaction_id != event.transaction_id) {
                 self.end_transaction()?;
@@ -347,7 +344,7 @@ impl Dumper<'_, '_> {
 
     fn end_transaction(&mut self) -> std::io::Result<()> {
         for event in self.transaction.drain(..) {
-            let mut line = json::encode_event(view_received(&event), None);
+            let mut line = json::encode_event(event.view(), None);
             if self.filter.is_ordered() {
                 line.boolean("ordered", true);
             }
@@ -356,7 +353,7 @@ impl Dumper<'_, '_> {
         Ok(())
     }
 
-    fn matches_filter(&self, event: &TaggedEvent) -> bool {
+    fn matches_filter(&self, event: &Event) -> bool {
         let has_tag = |tag: &[u8]| event.tags.iter().any(|it| it == tag);
         self.selector.matches(&event.stream_id, &event.event_name, has_tag)
     }
@@ -377,7 +374,7 @@ impl Dumper<'_, '_> {
         // seek skips trimmed events, even if they are recent enough for `--since`.
         if start > 0 && !self.has_trimmed {
             match self.peer.request(&source.scan_command(0..=start - 1, true, 1)).await {
-                Ok(reply) => self.has_trimmed = read_trimmed(&reply)? > 0,
+                Ok(reply) => self.has_trimmed = EventBatch::read(&reply)?.trimmed > 0,
                 Err(RespError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -414,7 +411,7 @@ impl Dumper<'_, '_> {
         };
         let (filter, count) = (self.selector.clone().into(), Some(self.page_events));
         self.peer.queue(&Command::ERead(ERead { filter, count, ..ERead::new(sources) }));
-        let found = FoundEvents::read(&self.peer.next_reply().await?)?;
+        let found = PulledEvents::read(&self.peer.next_reply().await?)?;
         let next = found.next.first().filter(|_| found.has_more).map(|(_, next)| *next);
         Ok(Page { events: found.events, next, trimmed: found.trimmed })
     }
@@ -437,7 +434,7 @@ impl Dumper<'_, '_> {
             true => DumpError::Corrupt(error),
             false => error.into(),
         })?;
-        let TaggedBatch { events, has_more, trimmed, .. } = TaggedBatch::read(&reply)?;
+        let EventBatch { events, has_more, trimmed, .. } = EventBatch::read(&reply)?;
         let next = events.last().filter(|_| has_more).map(|event| source.event_position(event) + 1);
         Ok(Page { events, next, trimmed })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
-use sierradb_protocol::reply::{Appended, MultiAppended, ReplyError, TaggedEvent};
+use sierradb_protocol::reply::{Appended, Event, MultiAppended, ReplyError};
 use sierradb_protocol::{
     Command, ErrorCode, ExpectedVersion, Key, PartitionId, StreamId, Syntax, Value, quote_word,
 };
@@ -205,7 +205,7 @@ impl VersionPolicy {
         failure: &AppendFailure,
         extents: &VersionRanges,
     ) -> Result<EventPresence, AppendFailure> {
-        let Ok(event) = TaggedEvent::read(stored) else {
+        let Ok(event) = Event::read(stored) else {
             let first_visible = extents.get(&stream_key(line)).map_or(0, |extent| extent.start);
             let is_trimmed = self.required_version(line).unwrap_or(0) < first_visible
                 && (line.is_placeholder() || failure.is_duplicate_of(line));
@@ -384,7 +384,7 @@ fn version_mismatch(line: &EventLine, expected: u64, found: u64) -> AppendFailur
     AppendFailure::Conflict { line: line.number, cause }
 }
 
-fn differing_field(line: &EventLine, stored: &TaggedEvent) -> Option<&'static str> {
+fn differing_field(line: &EventLine, stored: &Event) -> Option<&'static str> {
     let event = &line.event;
     let time = event.timestamp_ms.unwrap_or(stored.timestamp_ms);
     [

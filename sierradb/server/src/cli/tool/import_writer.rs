@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use sierradb_io::{Io, cold_sort_by_key, mutant};
 use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer, Switch};
-use sierradb_protocol::reply::{StreamInfo, TaggedEvent, read_first_version, read_position};
+use sierradb_protocol::reply::{Event, StreamInfo, read_position};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
 use uuid::Uuid;
 
@@ -482,12 +482,12 @@ impl<'a> ImportWriter<'a> {
         };
         self.expects_duplicates |= failure.is_duplicate_id();
         // An event that this import has stored, for an earlier line, says nothing about the order.
-        let is_old = |event: TaggedEvent| {
+        let is_old = |event: Event| {
             self.ends
                 .get(&event.partition_id)
                 .is_none_or(|end| *end >= Some(event.partition_sequence))
         };
-        if stored.iter().filter_map(|it| TaggedEvent::read(it).ok()).any(is_old) {
+        if stored.iter().filter_map(|it| Event::read(it).ok()).any(is_old) {
             self.check_existing_order(&append);
         }
         // `EGET` does not find a trimmed event, so only a duplicate id error shows that it is stored, and that error
@@ -547,8 +547,11 @@ async fn fetch_version_ranges(
                 Err(error @ RespError::Refused { .. }) if !error.is_transient() => continue,
                 reply => reply?,
             };
-            if let (Ok(first), Ok(found)) = (read_first_version(&reply), StreamInfo::read(&reply)) {
-                extents.insert(stream.clone(), first..found.map_or(0, |it| it.stream_version + 1));
+            if let Ok(found) = StreamInfo::read(&reply) {
+                extents.insert(
+                    stream.clone(),
+                    found.map_or(0..0, |it| it.first_version..it.stream_version + 1),
+                );
             }
         }
     }

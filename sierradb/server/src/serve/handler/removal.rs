@@ -34,8 +34,8 @@ async fn execute(
 ) -> Result<Reply, Refusal> {
     match command {
         Command::EErase(command) => {
-            let (erased, keys) = Box::pin(erase::run(service, user, command)).await?;
-            Ok(Reply::Value(Value::collect(|sink| erased.write_with_keys(&keys, sink))))
+            let erased = Box::pin(erase::run(service, user, command)).await?;
+            Ok(Reply::Value(Value::collect(|sink| erased.write_to(sink))))
         }
         Command::EErasure(EErasure::Help) => Ok(Reply::Help("EERASURE")),
         Command::EErasure(EErasure::Find { tag, cursor }) => {

@@ -31,6 +31,9 @@ pub(crate) fn describe_stream(
         let first =
             first_or_last_event(&database, partition, &stream_id, Direction::Forward).await?;
         let first = first.as_ref().unwrap_or(&last);
+        // Clamp `first_version`, because more events may have been appended and trimmed since `last` was read.
+        let first_version =
+            database.first_version(partition, &stream_id).await?.min(last.stream_version + 1);
         let info = StreamInfo {
             stream_id: stream_id.to_bytes(),
             partition_key: last.partition_key,
@@ -41,11 +44,9 @@ pub(crate) fn describe_stream(
             last_event_id: last.event_id,
             last_event_name: last.event_name.clone(),
             last_partition_sequence: last.partition_sequence,
+            first_version,
         };
-        // Clamp `first_version`, because more events may have been appended and trimmed since `last` was read.
-        let first_version =
-            database.first_version(partition, &stream_id).await?.min(last.stream_version + 1);
-        Ok(Value::collect(|sink| info.write_from(first_version, sink)))
+        Ok(Value::collect(|sink| info.write_to(sink)))
     })
 }
 

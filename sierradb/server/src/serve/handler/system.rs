@@ -115,8 +115,9 @@ pub(crate) fn hello(caller: &mut Caller<'_>, hello: &Hello) -> Work {
         id: caller.client.id,
         peer_id: caller.shared.peer_id.clone(),
         num_partitions: caller.shared.database.partition_count(),
+        database_id: found,
     };
-    let mut reply = Value::collect(|sink| reply.write_with_database_id(sink, found));
+    let mut reply = Value::collect(|sink| reply.write_to(sink));
     if let Value::Map(entries) = &mut reply {
         if hello.with_layout {
             entries.extend(routing::layout_fields(caller.shared));

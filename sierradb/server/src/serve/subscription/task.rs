@@ -11,7 +11,7 @@ use sierradb_io::{mutant, site};
 use sierradb_net::{Encoder, PushClosed};
 use sierradb_protocol::Refusal;
 use sierradb_protocol::command::PushKind;
-use sierradb_protocol::reply::{FrameEnd, TrimmedFrame, write_ahead, write_end, write_subscribed};
+use sierradb_protocol::reply::{FrameEnd, write_ahead, write_end, write_subscribed, write_trimmed};
 
 use crate::base::clients::Client;
 use crate::base::errors;
@@ -215,8 +215,9 @@ async fn deliver(
             untold_trims += batch.trimmed;
         } else if batch.trimmed > 0 {
             let name = past_end::source_name(turn.source());
-            let frame = TrimmedFrame::new(subscription.id, first_cursor, name, batch.trimmed);
-            let encoded = encode(subscription, 0, |sink| frame.write_to(sink));
+            let encoded = encode(subscription, 0, |sink| {
+                write_trimmed(sink, subscription.id, first_cursor, name, batch.trimmed)
+            });
             subscription.sender.send(encoded, None).await?;
         }
         for event in &batch.events {

@@ -53,11 +53,11 @@ pub(crate) async fn run(
     service: &RemovalService,
     user: &User,
     command: &EErase,
-) -> Result<(Erased, Vec<Uuid>), Refusal> {
+) -> Result<Erased, Refusal> {
     check_support(service, Feature::Redaction)?;
     let reason = command.reason.as_deref().unwrap_or_default();
     let audit = &audit_metadata(&user.name, reason);
-    let (reply, other_keys) = match &command.target {
+    let reply = match &command.target {
         EraseTarget::Events(ids) => {
             let buckets = find_events(service, user, ids, command.partition_key).await?;
             Box::pin(service.database.enable_feature(Feature::Redaction)).await?;
@@ -65,7 +65,7 @@ pub(crate) async fn run(
             let erase = |(bucket_id, events)| erase_events(service, bucket_id, events, audit);
             let tallies = join_all(buckets.into_iter().map(erase)).await;
             let totals = tallies.into_iter().collect::<Result<_, _>>()?;
-            (finish_erasure(service, totals).await, Vec::new())
+            finish_erasure(service, totals).await
         }
         EraseTarget::Stream(id) => {
             let may_read = user.may_access(Access::Read, id.as_bytes());
@@ -88,12 +88,15 @@ pub(crate) async fn run(
             let (mut reply, others) = join(finish_erasure(service, vec![tally]), others).await;
             reply.other_streams = others.keys.len() as u64;
             reply.unchecked_partitions = others.unchecked;
-            (reply, if may_read { others.keys } else { Vec::new() })
+            if may_read {
+                reply.other_keys = others.keys;
+            }
+            reply
         }
     };
     let Erased { erased, skipped, pending, .. } = reply;
     tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, erased, skipped, pending, "erased events");
-    Ok((reply, other_keys))
+    Ok(reply)
 }
 
 /// Waits briefly for the nodes to overwrite the erased content, and combines the per-bucket results into the reply.

@@ -1,10 +1,8 @@
-//! Tests cancelled and dropped subscriptions of the Rust client, and its operator commands.
+//! Tests cancelled and dropped subscriptions of the Rust client, and its commands about the server.
 
 use std::time::Duration;
 
-use sierradb_client::{
-    BucketState, EAppendOptions, PartitionId, SierraAsyncClientExt, SierraOperatorExt,
-};
+use sierradb_client::{Command, EAppendOptions, SierraAsyncClientExt};
 
 use crate::clients::server::Server;
 
@@ -40,25 +38,12 @@ async fn dropped_subscriptions_do_not_count_towards_the_subscription_limit() {
 }
 
 #[tokio::test]
-async fn operator_commands_return_typed_replies() {
+async fn a_client_greets_the_server_and_runs_any_command() {
     let (_server, client) = Server::with_client().await;
     client.eappend("s", "E", EAppendOptions::new()).await.unwrap();
-    assert_eq!(client.hello().await.unwrap().num_partitions, 32);
-    assert_eq!(client.dbsize().await.unwrap(), 1);
-    let info = client.info(Some("clients")).await.unwrap();
-    assert_eq!(info["connected_clients"], "1");
-    let status = client.ecluster_status().await.unwrap();
-    assert!(status.is_ready && status.nodes_total == 1);
-    let nodes = client.ecluster_nodes().await.unwrap();
-    assert_eq!((nodes.len(), &*nodes[0].status), (1, "up"));
-    let leaders = client.ecluster_leaders().await.unwrap();
-    let buckets = client.ecluster_partitions(None).await.unwrap();
-    assert_eq!((leaders.len(), buckets.len()), (status.buckets.into(), leaders.len()));
-    let of_bucket = |bucket: &BucketState| bucket.partitions.len();
-    assert_eq!(buckets.iter().map(of_bucket).sum::<usize>(), 32);
-    let place = client.ecluster_where(PartitionId::new(5).into()).await.unwrap();
-    assert_eq!((place.leader, place.replicas), (Some(0), vec![0]));
-    client.ecluster_transfer(place.bucket, 0).await.unwrap();
-    let refused = client.ecluster_transfer(place.bucket, 7).await.unwrap_err();
-    assert!(refused.to_string().contains("node 7 does not exist"), "{refused}");
+    let hello = client.hello().await.unwrap();
+    assert_eq!((hello.num_partitions, Some(hello.database_id)), (32, client.database_id()));
+    assert_eq!(client.run(Command::DbSize).await.unwrap().number(), Ok(1));
+    let info = client.run(Command::Info(vec!["clients".into()])).await.unwrap();
+    assert!(info.text().unwrap().contains("connected_clients:1\r\n"), "{info:?}");
 }

@@ -4,11 +4,12 @@
 
 use std::process::Command;
 
-use sierradb_client::blocking::SierraClient;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use sierradb_client::store::{ExpectedVersion, Model, Store};
 use sierradb_client::{
-    AllQuery, ClientError, Cursor, EAppendOptions, EPSub, EWriteEvent, EWriteRequest, ErrorCode,
-    ExpectedVersion, Filter, FollowFrom, KeyQuery, KeyRule, PartitionQuery, PartitionSet, PushKind,
-    Selector, TaggedEvent,
+    ClientError, EAll, EAppendOptions, EPSub, ERead, ErrorCode, Event, Filter, FollowFrom, KeyRule,
+    PartitionSet, ReadSources, Selector, SierraAsyncClientExt, SierraClient, Written,
 };
 use sierradb_io::{Io, os};
 use sierradb_server::config::{ConfigFile, MachineInfo, Sources, check, load};
@@ -22,109 +23,103 @@ const CONDITIONS: &str = include_str!("../../../../docs/guide/conditions.md");
 const KEYS: &str = include_str!("../../../../docs/guide/keys.md");
 const RETENTION: &str = include_str!("../../../../docs/guide/retention.md");
 
-/// The number of concurrent writer threads in the tests of conditional writes.
+/// The number of concurrent writers in the tests of conditional writes.
 const WRITERS: u64 = 16;
 
+fn parsed(line: &str) -> sierradb_client::Command {
+    let words: Vec<_> = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+    sierradb_client::Command::from_args(&words).unwrap()
+}
+
+/// Sends `EWRITE` with these arguments. Returns `None` if a condition has failed.
+async fn write(client: &SierraClient, arguments: &str) -> Option<Written> {
+    let sierradb_client::Command::EWrite(write) = parsed(&format!("EWRITE {arguments}")) else {
+        unreachable!()
+    };
+    match client.ewrite(write).await {
+        Err(ClientError::Refused { code: ErrorCode::WrongVer, .. }) => None,
+        written => Some(written.unwrap()),
+    }
+}
+
+/// Returns the matching events of a key, and the sequence at which the read has ended.
+async fn read_key(client: &SierraClient, key: &str, options: &str) -> (Vec<Event>, u64) {
+    let (mut events, mut next) = (Vec::new(), 0);
+    loop {
+        let line = format!("EREAD KEY {key} FROM {next} {options}");
+        let sierradb_client::Command::ERead(read) = parsed(&line) else { unreachable!() };
+        let page = client.eread(read).await.unwrap();
+        events.extend(page.events);
+        next = page.next[0].1;
+        if !page.has_more {
+            return (events, next);
+        }
+    }
+}
+
 /// Returns all orders that were placed, and all events of customer 3, in one order.
-fn find(client: &SierraClient) -> Result<Vec<TaggedEvent>, ClientError> {
+async fn find(client: &SierraClient) -> Vec<Event> {
     let filter = Filter::default()
         .or(Selector::new().prefix("order-").name("OrderPlaced"))
         .or(Selector::new().tag("customer:3"));
-    let (mut events, mut cursor) = (Vec::new(), Cursor::default());
+    let (mut events, mut read) = (Vec::new(), EAll { filter, is_ordered: true, ..EAll::default() });
     loop {
-        let page = client.eall_filtered(AllQuery::new(cursor).ordered().filter(filter.clone()))?;
+        let page = client.eall(read.clone()).await.unwrap();
         events.extend(page.events);
         if !page.has_more {
-            return Ok(events);
+            return events;
         }
-        cursor = page.cursor;
+        read.cursor = page.cursor;
     }
 }
 
 /// Enrols a student in a course that has 10 seats. Returns false if the course is full.
-fn enrol(client: &SierraClient, course: u64, student: u64) -> Result<bool, ClientError> {
+async fn enrol(client: &SierraClient, course: u64, student: u64) -> bool {
     let (course, student) = (format!("course:{course}"), format!("student:{student}"));
-    let enrolments = Selector::new().name("Enrolled").tag(&course);
+    let enrolments = format!("NAME Enrolled TAG {course}");
     loop {
-        let found = client.read_key(KeyQuery::new("school").filter(enrolments.clone()))?;
-        if found.events.iter().any(|event| event.tags.iter().any(|tag| *tag == student)) {
-            return Ok(true); // already enrolled
+        let (events, next) = read_key(client, "school", &enrolments).await;
+        if events.iter().any(|event| event.tags.iter().any(|tag| *tag == student)) {
+            return true; // already enrolled
         }
-        if found.events.len() >= 10 {
-            return Ok(false);
+        if events.len() >= 10 {
+            return false;
         }
-        let write = EWriteRequest::new()
-            .key("school")
-            .check_none_from(enrolments.clone(), found.next)
-            .event(EWriteEvent::new("school", "Enrolled").tag(&course).tag(&student));
-        match client.ewrite(write) {
-            Err(error) if error.code() == Some(ErrorCode::WrongVer) => {} // read and decide again
-            outcome => return outcome.map(|_| true),
+        let event = format!("EVENT school Enrolled TAG {course} TAG {student}");
+        if write(client, &format!("* KEY school CHECK {enrolments} FROM {next} {event}"))
+            .await
+            .is_some()
+        {
+            return true;
         }
     }
 }
 
 /// Registers a user. Returns false if another user has this name.
-fn register(
-    client: &SierraClient,
-    request_id: &str,
-    user: u64,
-    name: &str,
-) -> Result<bool, ClientError> {
-    let tag = format!("name:{}", name.to_lowercase());
-    let write = EWriteRequest::new()
-        .write_id(request_id.to_owned())
-        .key("users")
-        .check_none(Selector::new().tag(&tag))
-        .event(EWriteEvent::new(format!("user-{user}{{users}}"), "Registered").tag(&tag));
-    match client.ewrite(write) {
-        Err(error) if error.code() == Some(ErrorCode::WrongVer) => Ok(false),
-        outcome => outcome.map(|_| true),
-    }
+async fn register(client: &SierraClient, user: u64, name: &str) -> bool {
+    let tag = format!("TAG name:{}", name.to_lowercase());
+    let event = format!("EVENT user-{user}{{users}} Registered {tag}");
+    write(client, &format!("request-{user} KEY users CHECK {tag} FROM 0 {event}")).await.is_some()
 }
 
 /// Returns the invoice number of an order, and issues the invoice if there is none. Numbers start at 1.
-fn invoice(client: &SierraClient, order: u64) -> Result<u64, ClientError> {
-    let tag = format!("order:{order}");
-    let of_order = Selector::new().tag(&tag);
+async fn invoice(client: &SierraClient, order: u64) -> u64 {
+    let tag = format!("TAG order:{order}");
     loop {
-        let found = client.read_key(KeyQuery::new("invoices").filter(of_order.clone()))?;
-        if let Some(issued) = found.events.first() {
-            return Ok(issued.stream_version + 1);
+        let (events, next) = read_key(client, "invoices", &tag).await;
+        if let Some(issued) = events.first() {
+            return issued.stream_version + 1;
         }
-        let (expected, number) = match client.esver("invoices", None)? {
+        let (expected, number) = match client.esver("invoices", None).await.unwrap() {
             Some(version) => (ExpectedVersion::Exact(version), version + 2),
             None => (ExpectedVersion::Empty, 1),
         };
-        let write = EWriteRequest::new()
-            .key("invoices")
-            .check_stream("invoices", expected)
-            .check_none_from(of_order.clone(), found.next)
-            .event(EWriteEvent::new("invoices", "Issued").tag(&tag).payload(number.to_string()));
-        match client.ewrite(write) {
-            Err(error) if error.code() == Some(ErrorCode::WrongVer) => {} // read and decide again
-            outcome => return outcome.map(|_| number),
+        let checks = format!("CHECK STREAM invoices {expected} CHECK {tag} FROM {next}");
+        let event = format!("EVENT invoices Issued {tag} PAYLOAD {number}");
+        if write(client, &format!("* KEY invoices {checks} {event}")).await.is_some() {
+            return number;
         }
     }
-}
-
-/// Returns the balance of an account, and saves a snapshot if it had to apply 100 events or more.
-fn balance(client: &SierraClient, account: &str) -> Result<i64, Box<dyn std::error::Error>> {
-    let (schema, interval) = ("balance-1", 100);
-    let loaded = client.load(account, schema, interval)?;
-    let mut balance = match &loaded.state {
-        Some(state) => str::from_utf8(state)?.parse()?,
-        None => 0,
-    };
-    for event in loaded.events.iter().filter(|event| event.event_name == "Paid") {
-        balance += str::from_utf8(&event.payload)?.parse::<i64>()?;
-    }
-    if let Some(last) = loaded.last
-        && u64::try_from(loaded.events.len())? >= interval
-    {
-        client.save_snapshot(account, schema, last, balance.to_string())?;
-    }
-    Ok(balance)
 }
 
 #[test]
@@ -151,77 +146,75 @@ fn redis_cli_examples_in_the_guide_print_the_documented_output() {
 
 #[test]
 fn filters_find_the_matching_events_with_their_tags() {
-    under_both_rules(|client| {
-        client.eappend("order-{7}", "OrderPlaced", EAppendOptions::new()).unwrap();
-        client.eappend("order-{7}", "OrderShipped", EAppendOptions::new()).unwrap();
-        let paid = EWriteEvent::new("payment-{7}", "Paid").tag("customer:3");
-        let written = client.ewrite(EWriteRequest::new().event(paid)).unwrap();
-        let found = find(client).unwrap();
+    under_both_rules(async |client, _| {
+        client.eappend("order-{7}", "OrderPlaced", EAppendOptions::new()).await.unwrap();
+        client.eappend("order-{7}", "OrderShipped", EAppendOptions::new()).await.unwrap();
+        let written = write(client, "* EVENT payment-{7} Paid TAG customer:3").await.unwrap();
+        let found = find(client).await;
         let names: Vec<_> = found.iter().map(|event| event.event_name.clone()).collect();
         assert_eq!(names, ["OrderPlaced", "Paid"]);
-        let paid = client.eget_tagged(written.events.first().unwrap().event_id).unwrap().unwrap();
+        let paid = client.eget(written.events[0].event_id).await.unwrap().unwrap();
         assert_eq!(paid.tags, ["customer:3"]);
         assert_eq!(found.last(), Some(&paid));
 
-        let query = PartitionQuery::new(PartitionSet::All).filter(Selector::new().name("Paid"));
-        let page = client.eread_filtered(query.clone()).unwrap();
-        assert_eq!(page.events, [paid]);
-        assert!(client.eread_filtered(query.at(page.next)).unwrap().events.is_empty());
-        let query = KeyQuery::new("order-{7}").filter(Selector::new().prefix("order-")).count(1);
-        assert_eq!(client.read_key(query).unwrap().events.len(), 2);
+        let read = |from| {
+            let sources = ReadSources::Partitions { partitions: PartitionSet::All, from };
+            client
+                .eread(ERead { filter: Selector::new().name("Paid").into(), ..ERead::new(sources) })
+        };
+        let entries = vec![(paid.partition_id.into(), paid.partition_sequence + 1)];
+        assert_eq!(read(FollowFrom::At(0)).await.unwrap().events, [paid]);
+        assert_eq!(read(FollowFrom::Map { entries, default: Some(0) }).await.unwrap().events, []);
+        assert_eq!(read_key(client, "order-{7}", "PREFIX order- COUNT 1").await.0.len(), 2);
     });
 }
 
-#[test]
-fn a_subscription_keeps_its_filter_after_a_restart() {
-    let server = Server::start();
-    let client = connect(server.port);
-    let (from, push) = (FollowFrom::Latest, PushKind::Event);
-    let request = EPSub { push, ..EPSub::new(PartitionSet::All, from) };
-    let mut events = client.follow_filtered(request, Selector::new().tag("wanted")).unwrap();
-    let mut write_and_receive = |version| {
-        let event = |tag| EWriteEvent::new("s", "E").tag(tag);
-        client.ewrite(EWriteRequest::new().event(event("other")).event(event("wanted"))).unwrap();
-        let received = events.next().unwrap().unwrap();
+#[tokio::test]
+async fn a_subscription_keeps_its_filter_after_a_restart() {
+    let (server, client) = Server::with_client().await;
+    let filter = Selector::new().tag("wanted").into();
+    let request = EPSub { filter, ..EPSub::new(PartitionSet::All, FollowFrom::Latest) };
+    let mut events = client.subscription_manager().await.unwrap().epsub(request).await.unwrap();
+    let mut write_and_receive = async |version| {
+        write(&client, "* EVENT s E TAG other EVENT s E TAG wanted").await.unwrap();
+        let received = events.next_message().await.unwrap().unwrap().event;
         assert_eq!(received.stream_version, version);
         assert_eq!(received.tags, ["wanted"]);
     };
-    write_and_receive(1);
+    write_and_receive(1).await;
     let _restarted = server.kill_and_restart();
-    write_and_receive(3);
+    write_and_receive(3).await;
 }
 
 #[test]
 fn concurrent_conditional_enrolments_never_overbook_a_course() {
-    under_both_rules(|client| {
-        let enrolled = compete(|student| enrol(client, 7, student).unwrap());
+    under_both_rules(async |client, _| {
+        let enrolled = compete(|student| enrol(client, 7, student)).await;
         assert_eq!(enrolled.iter().filter(|it| **it).count(), 10);
-        assert_eq!(compete(|student| enrol(client, 7, student).unwrap()), enrolled);
-        assert!(enrol(client, 8, 0).unwrap());
-        assert_eq!(client.esver("school", None).unwrap(), Some(10));
+        assert_eq!(compete(|student| enrol(client, 7, student)).await, enrolled);
+        assert!(enrol(client, 8, 0).await);
+        assert_eq!(client.esver("school", None).await.unwrap(), Some(10));
     });
 }
 
 #[test]
 fn only_one_of_several_competing_users_registers_a_name() {
-    under_both_rules(|client| {
-        let register =
-            |user, name| register(client, &format!("request-{user}"), user, name).unwrap();
-        let registered = compete(|user| register(user, "Alice"));
+    under_both_rules(async |client, _| {
+        let registered = compete(|user| register(client, user, "Alice")).await;
         assert_eq!(registered.iter().filter(|it| **it).count(), 1);
-        assert_eq!(compete(|user| register(user, "alice")), registered);
-        assert!(register(WRITERS, "Bob"));
-        assert_eq!(client.read_key(KeyQuery::new("users")).unwrap().events.len(), 2);
+        assert_eq!(compete(|user| register(client, user, "alice")).await, registered);
+        assert!(register(client, WRITERS, "Bob").await);
+        assert_eq!(read_key(client, "users", "COUNT 10").await.0.len(), 2);
     });
 }
 
 #[test]
 fn concurrent_writers_issue_one_invoice_per_order_with_gapless_numbers() {
-    under_both_rules(|client| {
-        let mut numbers = compete(|writer| invoice(client, writer / 2).unwrap());
+    under_both_rules(async |client, _| {
+        let mut numbers = compete(|writer| invoice(client, writer / 2)).await;
         numbers.sort_unstable();
         assert_eq!(numbers, (0..WRITERS).map(|writer| writer / 2 + 1).collect::<Vec<_>>());
-        for event in client.read_stream("invoices", 0).unwrap() {
+        for event in client.load_stream("invoices", 0).await.unwrap() {
             assert_eq!(event.payload, (event.stream_version + 1).to_string());
         }
     });
@@ -229,35 +222,39 @@ fn concurrent_writers_issue_one_invoice_per_order_with_gapless_numbers() {
 
 #[test]
 fn a_balance_is_the_same_with_and_without_snapshots() {
-    under_both_rules(|client| {
+    #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
+    enum Account {
+        Paid(usize),
+    }
+    let balance = Model::new(|| 0, |sum, Account::Paid(amount)| sum + amount).snapshot("balance-1");
+    under_both_rules(async |client, url| {
+        let store = Store::<Account>::connect([url]).await.unwrap();
         let (account, mut total) = ("account-{7}", 0);
         for (payments, snapshots) in [(30, None), (90, Some(0)), (5, Some(0)), (250, Some(1))] {
-            let paid = (0..payments).map(|_| EWriteEvent::new(account, "Paid").payload("2"));
-            client.ewrite(paid.fold(EWriteRequest::new(), EWriteRequest::event)).unwrap();
+            let paid = vec![Account::Paid(2); payments];
+            store.append(account, paid, ExpectedVersion::Any, None).await.unwrap();
             total += 2 * payments;
-            assert_eq!(balance(client, account).unwrap(), total);
-            assert_eq!(client.esver("snapshot-account-{7}", None).unwrap(), snapshots);
+            assert_eq!(store.load(&balance, account).await.unwrap().state, total);
+            assert_eq!(client.esver("snapshot-account-{7}", None).await.unwrap(), snapshots);
         }
     });
 }
 
-/// Runs `work` on [`WRITERS`] threads at once, passing each its index, and returns the results in index order.
-fn compete<T: Send>(work: impl Fn(u64) -> T + Sync) -> Vec<T> {
-    let work = &work;
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..WRITERS).map(|n| scope.spawn(move || work(n))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-    })
+/// Runs `work` for [`WRITERS`] writers at once, passing each its index, and returns the results in index order.
+async fn compete<F: Future>(work: impl Fn(u64) -> F) -> Vec<F::Output> {
+    join_all((0..WRITERS).map(work)).await
 }
 
-fn under_both_rules(test: impl Fn(&SierraClient)) {
+/// Runs `test` with a client and the URL of its server.
+fn under_both_rules(test: impl AsyncFn(&SierraClient, &str)) {
     for rule in [KeyRule::WholeName, KeyRule::Braces] {
-        with_server(rule, |port| test(&connect(port)));
+        with_server(rule, |port| {
+            let url = format!("redis://127.0.0.1:{port}");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let run = async { test(&SierraClient::connect(&url).await.unwrap(), &url).await };
+            runtime.unwrap().block_on(run);
+        });
     }
-}
-
-fn connect(port: u16) -> SierraClient {
-    SierraClient::connect(&format!("redis://127.0.0.1:{port}")).unwrap()
 }
 
 /// Runs `test` with the port of a server that has a new database with this key rule.

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb_client::{
-    ClientError, ClientOptions, Command, EAppendOptions, SierraAnyCommandExt, SierraAsyncClientExt,
-    blocking,
-};
+use sierradb_client::{ClientError, ClientOptions, EAppendOptions, SierraAsyncClientExt};
 
 use crate::clients::server::Server;
 
@@ -30,26 +27,12 @@ async fn a_client_refuses_to_reconnect_to_a_different_database() {
         newcomer.eappend("s", "New", EAppendOptions::new()).await.unwrap();
     }
     assert_other_database(events.next_message().await);
-    assert_other_database(client.read_stream("s", 1).await);
+    assert_other_database(client.load_stream("s", 1).await);
     assert_other_database(
         client.eread_streams(&["s"]).wait(Duration::from_secs(1)).execute().await,
     );
     assert_other_database(client.eappend("s", "Stray", EAppendOptions::new()).await);
     assert_eq!(newcomer.esver("s", None).await.unwrap(), Some(1));
     assert_other_database(ClientOptions::new(&server.url()).database_id(stored).connect().await);
-
-    assert_eq!(newcomer.acl_genpass().await.unwrap().len(), 64);
-    assert_eq!(newcomer.acl_dryrun("default", &Command::DbSize).await.unwrap(), None);
-}
-
-#[test]
-fn a_blocking_subscription_fails_when_the_database_is_replaced() {
-    let server = Server::start();
-    let client = blocking::SierraClient::connect(&server.url()).unwrap();
-    let mut messages = client.follow_stream("s", 0).unwrap();
-    let server = server.replace_database();
-    let newcomer = blocking::SierraClient::connect(&server.url()).unwrap();
-    newcomer.eappend("s", "New", EAppendOptions::new()).unwrap();
-    assert_ne!(newcomer.database_id(), client.database_id());
-    assert_other_database(messages.next().unwrap());
+    assert_ne!(newcomer.database_id(), Some(stored));
 }

@@ -1,34 +1,36 @@
-//! Tests the Rust client's methods for erasure, trimming and retention. The blocking client wraps the asynchronous
-//! client, so this covers both.
+//! Tests the Rust client's calls for erasure, trimming and retention. The blocking store wraps the asynchronous one, so
+//! this covers both.
 
-use sierradb_client::{
-    EAppendOptions, EErase, ETrim, ErrorCode, RetentionRule, StreamId, blocking,
-};
+use serde::{Deserialize, Serialize};
+use sierradb_client::store::{ExpectedVersion, ReadOptions};
+use sierradb_client::{ErrorCode, RetentionRule, blocking};
 
 use crate::clients::server::Server;
+
+#[derive(Serialize, Deserialize, PartialEq)]
+enum Counter {
+    Added(u32),
+}
 
 #[test]
 fn client_can_erase_events_trim_streams_and_manage_retention_rules() {
     let server = Server::start();
-    let client = blocking::SierraClient::connect(&server.url()).unwrap();
-    let append = |()| client.eappend("s", "E", EAppendOptions::new().payload(b"data")).unwrap();
-    let (ids, stream) = ([(); 3].map(append).map(|it| it.event_id), || StreamId::new("s").unwrap());
-    let estimate = client.eretain_dry_run(RetentionRule::new("s").count(1)).unwrap();
+    let store = blocking::Store::<Counter>::connect([server.url()]).unwrap();
+    let admin = store.admin();
+    for _ in 0..3 {
+        store.append("s", [Counter::Added(1000)], ExpectedVersion::Any, None).unwrap();
+    }
+    let ids: Vec<_> = store.read("s", ReadOptions::new()).map(|it| it.unwrap().id).collect();
+    let estimate = admin.estimate_retention(RetentionRule::new("s").count(1)).unwrap();
     assert_eq!((estimate.events, estimate.bytes), (2, 8));
-    assert_eq!(
-        client
-            .eerase(EErase { reason: Some("request 7".into()), ..EErase::events([ids[0]]) })
-            .unwrap()
-            .erased,
-        1
-    );
-    assert_eq!(client.eerase(EErase::stream(stream())).unwrap().erased, 3);
+    assert_eq!(admin.erase_events(&ids[..1], Some("request 7")).unwrap().erased, 1);
+    assert_eq!(admin.erase_events(&ids, None).unwrap().erased, 3);
 
     let rule = RetentionRule::new("s").count(10).bytes(1_000);
-    client.eretain_set(rule.clone()).unwrap();
-    assert_eq!(client.eretain_list().unwrap()[0].rule, rule);
-    assert_eq!(client.etrim(ETrim::before(stream(), 2)).unwrap(), 2);
-    client.eretain_undo("s").unwrap();
-    assert_eq!(client.etrim(ETrim::before(stream(), 1)).unwrap(), 1);
-    assert_eq!(client.eretain_delete("s").unwrap_err().code(), Some(ErrorCode::NotFound));
+    admin.set_retention(rule.clone()).unwrap();
+    assert_eq!(admin.retention_rules().unwrap()[0].rule, rule);
+    assert_eq!(admin.trim("s", 2).unwrap(), 2);
+    admin.undo_retention("s").unwrap();
+    assert_eq!(admin.trim("s", 1).unwrap(), 1);
+    assert_eq!(admin.delete_retention("s").unwrap_err().code(), Some(ErrorCode::NotFound));
 }

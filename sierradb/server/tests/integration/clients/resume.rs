@@ -57,7 +57,7 @@ async fn repeated_server_kills_neither_lose_nor_duplicate_events() {
         assert_eq!(reader.await.unwrap(), total + 1);
     }
     for (at, events) in (0..STREAMS).map(|at| (at, (total + STREAMS - 1 - at) / STREAMS)) {
-        let found = client.read_stream(&format!("s{at}"), 0).await.unwrap();
+        let found = client.load_stream(&format!("s{at}"), 0).await.unwrap();
         assert_eq!(u64::try_from(found.len()).unwrap(), events);
     }
 }

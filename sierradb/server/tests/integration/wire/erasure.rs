@@ -136,11 +136,11 @@ fn eerase_stream_reports_other_partition_keys_that_have_the_same_stream_id() {
     let request = format!("EERASE STREAM customer-7 PARTITION_KEY {}", KEYS[0]);
     let reply = client.call(&request);
     assert_eq!(Erased::read(&reply).map(|it| (it.erased, it.other_streams)), Ok((1, 1)));
-    assert_eq!(Erased::read_other_keys(&reply), Ok(vec![KEYS[1].parse().unwrap()]));
+    assert_eq!(Erased::read(&reply).map(|it| it.other_keys), Ok(vec![KEYS[1].parse().unwrap()]));
 
     client.call("ACL SETUSER blind on nopass %W~customer-* +eerase");
     client.ok("AUTH blind any");
-    assert_eq!(Erased::read_other_keys(&client.call(&request)), Ok(Vec::new()));
+    assert_eq!(Erased::read(&client.call(&request)).map(|it| it.other_keys), Ok(Vec::new()));
     assert!(!client.refused("EERASE STREAM customer-7").contains(KEYS[0]));
 }
 

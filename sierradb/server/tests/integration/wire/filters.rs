@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
-use sierradb_protocol::reply::{FoundEvents, FoundPage, TaggedEvent};
+use sierradb_protocol::reply::{Event, EventPage, PulledEvents};
 
 use super::follow::subscribe;
 use crate::resp::{Client, Fields};
@@ -14,7 +14,7 @@ const SMALL_SEGMENTS: &str =
     "[bucket]\ncount = 2\n[segment]\nsize_bytes = 131072\npreallocate = 'reserve'";
 
 /// The arguments of a filter, and an equivalent predicate.
-type Case = (&'static str, fn(&TaggedEvent) -> bool);
+type Case = (&'static str, fn(&Event) -> bool);
 
 const CASES: [Case; 9] = [
     ("NAME Rare", |it| it.event_name == "Rare"),
@@ -35,7 +35,7 @@ const CASES: [Case; 9] = [
     }),
 ];
 
-fn has(event: &TaggedEvent, tag: &str) -> bool {
+fn has(event: &Event, tag: &str) -> bool {
     event.tags.iter().any(|it| it == tag)
 }
 
@@ -57,12 +57,12 @@ fn fill(client: &mut Client, numbers: Range<usize>) {
     numbers.for_each(|_| assert!(matches!(client.reply(), Value::Map(_))));
 }
 
-fn all(client: &mut Client, options: &str) -> Vec<TaggedEvent> {
+fn all(client: &mut Client, options: &str) -> Vec<Event> {
     let (mut cursor, mut events) = ("0".to_owned(), Vec::new());
     loop {
         let reply = client.call(&format!("EALL {cursor} {options} COUNT 17"));
         cursor = reply.string("cursor");
-        let page = FoundPage::read(&reply).unwrap();
+        let page = EventPage::read(&reply).unwrap();
         events.extend(page.events);
         if !page.has_more {
             return events;
@@ -72,11 +72,11 @@ fn all(client: &mut Client, options: &str) -> Vec<TaggedEvent> {
 
 /// Pages through `EREAD <source>` with `filter`, and returns all events. `source` selects a partition key or a set of
 /// partitions.
-fn read(client: &mut Client, source: &str, filter: &str) -> Vec<TaggedEvent> {
+fn read(client: &mut Client, source: &str, filter: &str) -> Vec<Event> {
     let (mut from, mut events) = ("0".to_owned(), Vec::new());
     loop {
         let reply = client.call(&format!("EREAD {source} FROM {from} {filter} COUNT 17"));
-        let page = FoundEvents::read(&reply).unwrap_or_else(|_| panic!("{filter}: {reply:?}"));
+        let page = PulledEvents::read(&reply).unwrap_or_else(|_| panic!("{filter}: {reply:?}"));
         events.extend(page.events);
         if !page.has_more {
             return events;
@@ -90,15 +90,14 @@ fn read(client: &mut Client, source: &str, filter: &str) -> Vec<TaggedEvent> {
 }
 
 /// Groups events by partition, and keeps their order within each.
-fn by_partition(mut events: Vec<TaggedEvent>) -> Vec<TaggedEvent> {
+fn by_partition(mut events: Vec<Event>) -> Vec<Event> {
     events.sort_by_key(|event| event.partition_id);
     events
 }
 
 #[track_caller]
-fn assert_same(found: &[TaggedEvent], expected: &[TaggedEvent], filter: &str) {
-    let numbers =
-        |events: &[TaggedEvent]| Vec::from_iter(events.iter().map(|it| it.metadata.clone()));
+fn assert_same(found: &[Event], expected: &[Event], filter: &str) {
+    let numbers = |events: &[Event]| Vec::from_iter(events.iter().map(|it| it.metadata.clone()));
     assert_eq!(numbers(found), numbers(expected), "{filter}");
     assert!(found == expected, "{filter}: the events have different fields");
 }
@@ -116,7 +115,7 @@ fn assert_filters(client: &mut Client, count: usize) {
         assert_same(&by_partition(read(client, "PARTITIONS *", filter)), &expected, filter);
         expected.retain(|event| event.partition_key == shop);
         assert_same(&read(client, "KEY shop", filter), &expected, filter);
-        expected.iter_mut().for_each(|it| it.event.payload.clear());
+        expected.iter_mut().for_each(|it| it.payload.clear());
         let (source, filter) = (format!("PARTITION_KEY {shop}"), format!("{filter} NOPAYLOAD"));
         assert_same(&read(client, &source, &filter), &expected, &filter);
     }
@@ -138,7 +137,7 @@ fn eread_by_partition_key_returns_events_with_a_matching_default_or_explicit_key
     for line in ["EAPPEND 7 A", "EAPPEND 8 B", "EWRITE * KEY 7 EVENT order C", "EAPPEND 8 D"] {
         client.store(line);
     }
-    let page = FoundEvents::read(&client.call("EREAD KEY 7")).unwrap();
+    let page = PulledEvents::read(&client.call("EREAD KEY 7")).unwrap();
     assert_eq!(Vec::from_iter(page.events.iter().map(|it| it.event_name.clone())), ["A", "C"]);
     assert_eq!((page.next, page.has_more), (vec![("0".into(), 4)], false));
     assert_eq!(server.connect().call("EREAD KEY 7").list("events").len(), 2, "RESP2");
@@ -163,7 +162,7 @@ fn blocking_filtered_read_waits_for_a_matching_event() {
         let events = reader.reply().list("events");
         assert_eq!(Vec::from_iter(events.iter().map(|it| it.string("event_name"))), ["Wanted"]);
     }
-    let page = FoundEvents::read(&writer.call("EREAD KEY k TAG never BLOCK 20")).unwrap();
+    let page = PulledEvents::read(&writer.call("EREAD KEY k TAG never BLOCK 20")).unwrap();
     assert_eq!((page.events.len(), page.next[0].1, page.has_more), (0, 2, false));
 }
 
@@ -180,7 +179,7 @@ fn filtered_subscription_delivers_existing_and_new_matching_events() {
     let everything = by_partition(all(&mut writer, "NOPAYLOAD"));
     for (mut subscriber, filter, passes) in subscribers {
         let expected: Vec<_> = everything.iter().filter(|it| passes(it)).cloned().collect();
-        let found = expected.iter().map(|_| TaggedEvent::read(&subscriber.frame().event).unwrap());
+        let found = expected.iter().map(|_| Event::read(&subscriber.frame().event).unwrap());
         assert_same(&by_partition(found.collect()), &expected, filter);
         assert!(subscriber.is_silent(Duration::from_millis(20)), "{filter}");
     }

@@ -1,10 +1,8 @@
 //! Tests how each read command handles erased and trimmed events.
 
+use bytes::Bytes;
 use sierradb_protocol::Value;
-use sierradb_protocol::reply::{
-    FoundEvents, FoundPage, Frame, TaggedBatch, TaggedEvent, TrimmedFrame, read_first_version,
-    read_frame_erased, read_trimmed,
-};
+use sierradb_protocol::reply::{Event, EventBatch, EventPage, Frame, PulledEvents, StreamInfo};
 
 use crate::resp::{Client, Fields, items, text};
 use crate::wire::harness::connected;
@@ -39,7 +37,7 @@ pub(crate) fn check(mut client: Client, ids: &[String]) {
         match client.call(&format!("EGET {id}")) {
             Value::Null => assert!(!VISIBLE.contains(&sequence)),
             event => {
-                assert!(VISIBLE.contains(&sequences(&[TaggedEvent::read(&event).unwrap()])[0]))
+                assert!(VISIBLE.contains(&sequences(&[Event::read(&event).unwrap()])[0]))
             }
         }
     }
@@ -56,9 +54,9 @@ fn call(client: &mut Client, request: &str) -> Value {
 }
 
 /// Checks the content of the events and returns their sequences, ignoring the erasure notice.
-fn sequences(events: &[TaggedEvent]) -> Vec<u64> {
+fn sequences(events: &[Event]) -> Vec<u64> {
     let own = events.iter().filter(|event| event.event_name == "E");
-    let sequence = |event: &TaggedEvent| {
+    let sequence = |event: &Event| {
         let is_gone = [
             event.is_erased,
             event.payload.is_empty(),
@@ -84,7 +82,7 @@ fn check_streams(client: &mut Client) {
         ("x 2 99 REV", (vec![], 4, false)),
         ("x 6", (vec![], 0, false)),
     ] {
-        let page = TaggedBatch::read(&call(client, &format!("ESCAN {range}"))).unwrap();
+        let page = EventBatch::read(&call(client, &format!("ESCAN {range}"))).unwrap();
         assert_eq!((sequences(&page.events), page.trimmed, page.has_more), expected, "{range}");
     }
     let rows = call(client, "ESCAN b 0 0 FIELDS 1 payload").list("events");
@@ -92,7 +90,10 @@ fn check_streams(client: &mut Client) {
     for (stream, first_version, time) in [("x", 6, 0), ("a", 2, 1), ("b", 0, 4)] {
         let info = call(client, &format!("ESINFO {stream}"));
         assert_eq!(
-            (read_first_version(&info), info.int("first_timestamp")),
+            (
+                StreamInfo::read(&info).map(|it| it.unwrap().first_version),
+                info.int("first_timestamp")
+            ),
             (Ok(first_version), time)
         );
     }
@@ -100,7 +101,7 @@ fn check_streams(client: &mut Client) {
     assert_eq!(call(client, "ESEEK x TIME 0"), Value::Null);
     assert_eq!(call(client, "ESEEK a TIME 0"), Value::Integer(2));
     assert_eq!(client.call(&format!("EPSEEK {KEY} TIME 5")), Value::Integer(7));
-    let found = FoundEvents::read(
+    let found = PulledEvents::read(
         &client.call(&format!("EREAD STREAMS x PARTITION_KEY {KEY} FROM 1 BLOCK 1")),
     )
     .unwrap();
@@ -111,7 +112,7 @@ fn check_scans(client: &mut Client, count: u64) {
     for direction in ["", " REV"] {
         let (mut range, mut seen, mut trimmed) = ("0 11".to_owned(), Vec::new(), 0);
         loop {
-            let page = TaggedBatch::read(
+            let page = EventBatch::read(
                 &client.call(&format!("EPSCAN {KEY} {range} COUNT {count}{direction}")),
             )
             .unwrap();
@@ -138,7 +139,7 @@ fn check_pulls(client: &mut Client, count: u64) {
             ("0".to_owned(), Vec::new(), 0, true);
         while has_more {
             let page =
-                FoundPage::read(&client.call(&format!("EALL {cursor} COUNT {count}{options}")))
+                EventPage::read(&client.call(&format!("EALL {cursor} COUNT {count}{options}")))
                     .unwrap();
             assert_ne!(page.cursor.to_string(), cursor, "{options}");
             seen.extend(sequences(&page.events));
@@ -150,7 +151,7 @@ fn check_pulls(client: &mut Client, count: u64) {
     for (filter, expected) in [("", &VISIBLE[..]), (" TAG t", &[7, 9])] {
         let (mut next, mut seen, mut trimmed) = (0, Vec::new(), 0);
         while next < 12 {
-            let page = FoundEvents::read(
+            let page = PulledEvents::read(
                 &client.call(&format!("EREAD PARTITIONS {KEY} FROM {next} COUNT {count}{filter}")),
             )
             .unwrap();
@@ -166,12 +167,18 @@ fn check_pulls(client: &mut Client, count: u64) {
 /// node has applied the trims and erasures.
 fn check_subscriptions(client: &mut Client) {
     client.call(&format!("ESUB x PARTITION_KEY {KEY} FROM 2 PUSH event"));
-    assert_eq!(TrimmedFrame::read(&client.reply()).unwrap().unwrap().counts, [("x".into(), 4)]);
+    assert_eq!(trimmed_counts(&client.reply()), [("x".into(), 4)]);
     client.call(&format!("EPSUB {KEY} FROM 0 WINDOW 1 PUSH event"));
-    assert_eq!(TrimmedFrame::read(&client.reply()).unwrap().unwrap().counts[0].1, 4);
+    assert_eq!(trimmed_counts(&client.reply())[0].1, 4);
     let frame = client.reply();
-    assert!(matches!(Frame::read(&frame), Ok(Frame::Event { cursor: 0, .. })));
-    assert_eq!(read_frame_erased(&frame), Ok(true));
+    assert!(
+        matches!(Frame::read(&frame), Ok(Frame::Event { cursor: 0, event, .. }) if event.is_erased)
+    );
+}
+
+fn trimmed_counts(frame: &Value) -> Vec<(Bytes, u64)> {
+    let Ok(Frame::Trimmed { counts, .. }) = Frame::read(frame) else { panic!("{frame:?}") };
+    counts
 }
 
 #[test]
@@ -187,7 +194,11 @@ fn all_reads_skip_and_count_trimmed_events_and_mark_erased_ones() {
     check(server.connect(), &ids);
 
     let mut channel = server.connect();
-    assert_eq!(read_trimmed(&call(&mut channel, "ESCAN a")), Ok(2), "in RESP2");
+    assert_eq!(
+        EventBatch::read(&call(&mut channel, "ESCAN a")).map(|it| it.trimmed),
+        Ok(2),
+        "in RESP2"
+    );
     channel.call("SUBSCRIBE es:all?from=0");
     let message = text(&items(&channel.reply())[2]);
     assert!(
@@ -206,7 +217,7 @@ fn a_subscription_without_options_is_told_of_trimmed_events() {
     {
         subscriber.call(request);
         assert_eq!(text(&items(&subscriber.reply())[0]), "subscribe");
-        assert_eq!(TrimmedFrame::read(&subscriber.reply()).unwrap().unwrap().counts[0].1, 3);
+        assert_eq!(trimmed_counts(&subscriber.reply())[0].1, 3);
         assert_eq!(items(&subscriber.reply())[3].int("stream_version"), 3);
     }
 }
@@ -247,13 +258,16 @@ fn readers_reach_the_end_of_a_partition_whose_last_events_are_trimmed() {
     fill(&mut client);
     call(&mut client, "ETRIM x BEFORE 6 FORCE");
     for request in ["EALL 0", "EALL 0 ORDERED"] {
-        let page = FoundPage::read(&client.call(request)).unwrap();
+        let page = EventPage::read(&client.call(request)).unwrap();
         assert_eq!((page.events.len(), page.trimmed, page.has_more), (6, 6, false), "{request}");
     }
-    assert_eq!(read_trimmed(&client.call(&format!("EPSCAN {KEY} + - COUNT 1"))), Ok(2));
+    assert_eq!(
+        EventBatch::read(&client.call(&format!("EPSCAN {KEY} + - COUNT 1"))).map(|it| it.trimmed),
+        Ok(2)
+    );
     let mut subscriber = server.resp3();
     subscriber.call(&format!("EPSUB {KEY} FROM 10 PUSH event"));
-    assert_eq!(TrimmedFrame::read(&subscriber.reply()).unwrap().unwrap().counts[0].1, 2);
+    assert_eq!(trimmed_counts(&subscriber.reply())[0].1, 2);
     call(&mut client, "EAPPEND x E");
     assert_eq!(items(&subscriber.reply())[3].int("stream_version"), 6);
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::{Value as Json, json};
-use sierradb_client::LastEvent;
-use sierradb_client::blocking::SierraClient;
+use sierradb_client::blocking::Store;
+use sierradb_client::store::{
+    BoxError, Codec, ExpectedVersion, Loaded, Model, Options, ReadOptions,
+};
 use sierradb_io::sim::search_size;
 use sierradb_protocol::Value;
-use sierradb_protocol::reply::{FoundPage, StreamInfo, StreamPage, read_first_version};
+use sierradb_protocol::reply::{EventPage, StreamInfo, StreamPage};
 
 use crate::process::Outcome;
 use crate::resp::{Client, Fields, get, integer, text};
@@ -63,10 +65,10 @@ fn contents(server: &TestServer) -> Contents {
     for stream in listed.streams.iter().filter(|it| !it.stream_id.starts_with(NOTICE.as_bytes())) {
         let (id, key) = (String::from_utf8_lossy(&stream.stream_id), stream.partition_key);
         let reply = send(&mut client, &format!("ESINFO {id} PARTITION_KEY {key}"));
-        let last = StreamInfo::read(&reply).unwrap().unwrap().stream_version;
-        streams.insert((id.into(), key.to_string()), (read_first_version(&reply).unwrap(), last));
+        let info = StreamInfo::read(&reply).unwrap().unwrap();
+        streams.insert((id.into(), key.to_string()), (info.first_version, info.stream_version));
     }
-    let page = FoundPage::read(&send(&mut client, "EALL 0 ORDERED COUNT 10000")).unwrap();
+    let page = EventPage::read(&send(&mut client, "EALL 0 ORDERED COUNT 10000")).unwrap();
     let mut events = Vec::new();
     let mut transaction = None;
     for event in page.events.iter().filter(|it| it.event_name != NOTICE) {
@@ -85,21 +87,45 @@ fn contents(server: &TestServer) -> Contents {
     Contents { streams, events }
 }
 
-fn connect(server: &TestServer) -> SierraClient {
-    SierraClient::connect(&format!("redis://{}", server.addr())).unwrap()
+/// Reads every payload as an amount, or as 0.
+struct Amounts;
+
+impl Codec<u64> for Amounts {
+    fn encode(&self, amount: &u64) -> Result<(String, Vec<u8>), BoxError> {
+        Ok(("Paid".into(), amount.to_string().into()))
+    }
+
+    fn decode(&self, _: &str, payload: &[u8]) -> Result<Option<u64>, BoxError> {
+        Ok(Some(str::from_utf8(payload)?.parse().unwrap_or(0)))
+    }
 }
 
-/// Loads an account as the guide to snapshots does, and returns its balance and its last event.
-fn balance(client: &SierraClient, account: &str) -> Result<(u64, Option<LastEvent>), String> {
-    let loaded = client.load(account, "balance", 3).map_err(|error| error.to_string())?;
-    let amounts = loaded.state.iter().chain(loaded.events.iter().map(|event| &event.payload));
-    let sum = amounts.map(|it| str::from_utf8(it).unwrap().parse::<u64>().unwrap_or(0)).sum();
-    Ok((sum, loaded.last))
+const BALANCE: Model<u64, u64> =
+    Model::new(|| 0, |sum, amount| sum + amount).erased(|sum, _| sum).snapshot_with(
+        "balance",
+        |sum| Ok(sum.to_string().into()),
+        |payload| Ok(str::from_utf8(payload)?.parse()?),
+    );
+
+fn connect(server: &TestServer) -> Store<u64> {
+    Store::connect_with(Options::new([server.addr().to_string()]), Amounts).unwrap()
 }
 
-fn save_snapshot(client: &SierraClient, account: &str) {
-    if let Ok((sum, Some(last))) = balance(client, account) {
-        assert!(client.save_snapshot(account, "balance", last, sum.to_string()).unwrap());
+fn balance(store: &Store<u64>, account: &str) -> Result<Loaded<u64>, String> {
+    store.load(&BALANCE, account).map_err(|error| error.to_string())
+}
+
+/// Saves a snapshot in the manual's format, without the 100 events that a store would wait for.
+fn save_snapshot(store: &Store<u64>, account: &str) {
+    if let Ok(Loaded { state, version: ExpectedVersion::Exact(version), .. }) =
+        balance(store, account)
+        && let Some(last) = store.read(account, ReadOptions::new().start(version)).next()
+    {
+        let (stream, state) = (format!("snapshot-{account}"), state.to_string());
+        let metadata = format!("{version} {} balance", last.unwrap().id);
+        store
+            .call(["EAPPEND", &stream, "Snapshot", "METADATA", &metadata, "PAYLOAD", &state])
+            .unwrap();
     }
 }
 
@@ -267,7 +293,7 @@ fn dump_and_import_preserve_stream_versions_and_trims() {
             said.contains("4 new") && said.contains("versions that were kept: 2,509"),
             "{said}"
         );
-        assert_eq!(balance(&connect(&new), "account").unwrap().0, 120);
+        assert_eq!(balance(&connect(&new), "account").unwrap().state, 120);
         assert_eq!(contents(&new), contents(&old));
         assert!(!imported(&new, &dumped, flags).contains("feature flag"));
         send(&mut new.resp3(), "EAPPEND metadata E EXPECTED_VERSION 2499");

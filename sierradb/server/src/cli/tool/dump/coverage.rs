@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use sierradb_protocol::reply::{Event, StreamInfo, TaggedBatch};
+use sierradb_protocol::reply::{Event, EventBatch, StreamInfo};
 use sierradb_protocol::{PartitionId, PartitionSelector};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -153,7 +153,7 @@ impl Coverage {
         let (mut next, mut count) = (stream.stream_version, 1);
         while next > 0 {
             let reply = peer.request(&source.scan_command(0..=next - 1, true, count)).await?;
-            let events = TaggedBatch::read(&reply)?.events;
+            let events = EventBatch::read(&reply)?.events;
             let newer = events.iter().filter(|event| event.partition_sequence >= end);
             let Some(oldest) = newer.map(|event| event.stream_version).min() else { break };
             (next, count) = (oldest, PAGE_EVENTS.min(count * 8));

@@ -5,13 +5,12 @@ use sierradb_protocol::escape_controls;
 
 use super::printer::{END_FIELD, KEY_RULE_FIELD, NUMBER_FIELD};
 use super::trims::format_trim_line;
-use crate::base::event_view::view_received;
 use crate::serve::pubsub::json;
 
 pub(in crate::cli) fn format_download_line(line: &DumpLine<'_>) -> String {
     let mut json = match line.content {
         DumpContent::Event(event) => {
-            let mut json = json::encode_event(view_received(event), None);
+            let mut json = json::encode_event(event.view(), None);
             json.boolean("ordered", true);
             json
         }

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use sierradb::Feature;
-use sierradb_protocol::reply::{StreamInfo, TaggedEvent, read_first_version};
+use sierradb_protocol::reply::{Event, StreamInfo};
 use uuid::Uuid;
 
 use super::coverage::Coverage;
@@ -29,7 +29,8 @@ impl Dumper<'_, '_> {
         if is_possible(&self.info) {
             let mut streams = StreamLister::new(only, &prefixes);
             while let Some(page) = streams.next_page(&mut self.peer).await? {
-                for (stream, first_version) in page.into_iter().filter(|(_, first)| *first > 0) {
+                for stream in page.into_iter().filter(|it| it.first_version > 0) {
+                    let first_version = stream.first_version;
                     coverage.add_trimmed(&stream, first_version);
                     self.out.print(format_trim_line(&stream, first_version), None)?;
                 }
@@ -43,8 +44,8 @@ impl Dumper<'_, '_> {
             }
             let mut streams = StreamLister::new(only, &prefixes);
             while let Some(page) = streams.next_page(&mut self.peer).await? {
-                for (stream, first_version) in page {
-                    self.check_end(&stream, first_version).await?;
+                for stream in page {
+                    self.check_end(&stream, stream.first_version).await?;
                 }
             }
             if !self.coverage.as_mut().map_or(Ok(false), Coverage::end_round)? {
@@ -55,7 +56,7 @@ impl Dumper<'_, '_> {
     }
 
     /// Accounts for `event`, and prints a trim line if the preceding events of its stream were missed.
-    pub(super) async fn cover(&mut self, event: &TaggedEvent) -> Result<(), DumpError> {
+    pub(super) async fn cover(&mut self, event: &Event) -> Result<(), DumpError> {
         let Some(coverage) = &mut self.coverage else { return Ok(()) };
         let missed =
             coverage.missed_before(event.partition_id, &event.stream_id, event.stream_version);
@@ -87,8 +88,7 @@ impl Dumper<'_, '_> {
         };
         let id = parse_stream_id(stream_id.to_vec().into())?;
         let reply = self.peer.request(&esinfo_command(id, Some(key))).await?;
-        let is_trimmed = read_first_version(&reply)? >= missed.end;
-        let stream = StreamInfo::read(&reply)?.filter(|_| is_trimmed);
+        let stream = StreamInfo::read(&reply)?.filter(|it| it.first_version >= missed.end);
         let stream = stream.ok_or(DumpError::TrimsChanged)?;
         coverage.add_missed(&stream, missed.clone());
         // The line precedes the current transaction, which must not keep earlier events of the stream.

@@ -10,14 +10,13 @@ use sierradb::Feature;
 use sierradb::removal::NOTICE_NAME;
 use sierradb_io::{mutant, site};
 use sierradb_protocol::command::{AllStart, Command, EAll};
-use sierradb_protocol::reply::{FoundPage, TaggedEvent, read_positioned};
+use sierradb_protocol::reply::{Event, EventPage};
 use sierradb_protocol::{ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value};
 
 use super::{BoundedSource, DumpError, Dumper, Source, warnings};
 use crate::cli::tool::stdio::print_above_bar;
 use crate::data::positions::BEFORE_ALL;
 use crate::data::resp_client::RespError;
-use crate::data::resp_client::fields::{field, items};
 
 /// The number of late events that are held back. Beyond it, their complete transactions become part of the dump.
 const MAX_LATE_EVENTS: u64 = 500;
@@ -81,17 +80,16 @@ impl Dumper<'_, '_> {
         }
         self.last_position = read.with_position.then(|| self.start().unwrap_or(BEFORE_ALL));
         let max_late = self.io.knob(site!("dump.late_events"), MAX_LATE_EVENTS, 2);
-        let mut late = Vec::<(TaggedEvent, Option<Position>)>::new();
+        let mut late = Vec::<Event>::new();
         let (mut has_skipped, mut has_gap) = (false, false);
         loop {
-            let page = FoundPage::read(&reply)?;
-            let maps = field(&reply, "events").map(items).unwrap_or_default();
-            for (event, map) in page.events.into_iter().zip(maps) {
+            let page = EventPage::read(&reply)?;
+            for event in page.events {
                 let end = ends.get(&event.partition_id).copied().unwrap_or(0);
                 let due = match late.last() {
                     _ if event.partition_sequence < end => late.len() + 1,
                     _ if mutant!(self.io, dump_cut_at_each_end) => continue,
-                    Some((last, _))
+                    Some(last)
                         if late.len() as u64 >= max_late
                             && last.transaction_id != event.transaction_id =>
                     {
@@ -99,8 +97,9 @@ impl Dumper<'_, '_> {
                     }
                     _ => 0,
                 };
-                late.push((event, if read.with_position { read_positioned(map)? } else { None }));
-                for (event, position) in late.drain(..due) {
+                late.push(event);
+                for event in late.drain(..due) {
+                    let position = event.position;
                     if self.filter.is_in_time_range(&event) {
                         if let Some(first) = position.filter(|_| self.is_at_continuation()) {
                             self.out.predecessor = self.find_predecessor(first).await?;
@@ -136,7 +135,7 @@ impl Dumper<'_, '_> {
             if is_unsupported(&reply) {
                 return Ok(true);
             }
-            let page = FoundPage::read(&reply?)?;
+            let page = EventPage::read(&reply?)?;
             if !page.events.iter().all(|notice| self.matches_filter(notice)) {
                 return Ok(true);
             }

@@ -5,7 +5,7 @@ use std::fmt;
 use sierradb::removal::NOTICE_NAME;
 use sierradb_protocol::Position;
 use sierradb_protocol::command::AllStart;
-use sierradb_protocol::reply::{FoundPage, TaggedEvent};
+use sierradb_protocol::reply::{Event, EventPage};
 use uuid::Uuid;
 
 use super::{DumpError, Dumper};
@@ -55,9 +55,9 @@ impl Dumper<'_, '_> {
             read.count = Some(count);
             let page = match self.request_page(&read).await {
                 Err(error @ RespError::Refused { .. }) if !error.is_transient() => return Ok(None),
-                reply => FoundPage::read(&reply?)?,
+                reply => EventPage::read(&reply?)?,
             };
-            let is_imported = |it: &&TaggedEvent| {
+            let is_imported = |it: &&Event| {
                 self.filter.is_in_time_range(it) && !it.stream_id.starts_with(notices.as_bytes())
             };
             let found = page.events.iter().find(is_imported).map(|event| Predecessor {

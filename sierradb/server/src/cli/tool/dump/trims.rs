@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{ESInfo, EStreams};
-use sierradb_protocol::reply::{StreamInfo, StreamPage, read_first_version};
+use sierradb_protocol::reply::{StreamInfo, StreamPage};
 use sierradb_protocol::{Command, Cursor, ErrorCode, PartitionId, PartitionSelector, StreamId};
 use uuid::Uuid;
 
@@ -26,17 +26,16 @@ impl<'a> StreamLister<'a> {
         Self { only, prefixes: disjoint_prefixes(prefixes), cursor: Cursor::default() }
     }
 
-    /// Returns the next streams, each with its first visible version, or `None` at the end.
+    /// Returns the next streams, or `None` at the end.
     pub(super) async fn next_page(
         &mut self,
         peer: &mut RespClient,
-    ) -> Result<Option<Vec<(StreamInfo, u64)>>, DumpError> {
+    ) -> Result<Option<Vec<StreamInfo>>, DumpError> {
         let Some(prefix) = self.prefixes.pop() else { return Ok(None) };
         let questions = self.list(peer, prefix).await?;
         let mut streams = Vec::new();
         for reply in peer.request_all(&questions).await.map_err(explain_refusal)? {
-            let first_version = read_first_version(&reply)?;
-            streams.extend(StreamInfo::read(&reply)?.map(|stream| (stream, first_version)));
+            streams.extend(StreamInfo::read(&reply)?);
         }
         Ok(Some(streams))
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use sierradb_protocol::command::EGet;
-use sierradb_protocol::reply::TaggedEvent;
+use sierradb_protocol::reply::Event;
 use sierradb_protocol::{Command, PartitionId, Syntax, Value, quote_word};
 use uuid::{Uuid, Version};
 use xxhash_rust::xxh3::xxh3_64;
@@ -150,7 +150,7 @@ impl<'a> DerivedIds<'a> {
         let (mut stored, mut faults) = (peer.request_all(&asked).await?.into_iter(), Vec::new());
         for (line, id) in lines {
             let stream = xxh3_64(line.event.stream_id.as_bytes());
-            let stored = stored.next().and_then(|it| TaggedEvent::read(&it).ok());
+            let stored = stored.next().and_then(|it| Event::read(&it).ok());
             let other = stored.map(|it| xxh3_64(&it.stream_id)).or(self.copied.get(&id).copied());
             if other.is_some_and(|other| other != stream) {
                 let cause = format!(
@@ -168,7 +168,7 @@ impl<'a> DerivedIds<'a> {
 }
 
 fn is_erased(stored: &Value) -> bool {
-    TaggedEvent::read(stored).is_ok_and(|event| event.is_erased)
+    Event::read(stored).is_ok_and(|event| event.is_erased)
 }
 
 /// Returns the id of a dumped event if it has the form of a derived one. The ids of `EWRITE` have the same UUID version,

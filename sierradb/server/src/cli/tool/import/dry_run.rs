@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use indicatif::HumanCount;
 use sierradb_protocol::command::EScan;
-use sierradb_protocol::reply::{EventBatch, TaggedEvent};
+use sierradb_protocol::reply::{Event, EventBatch};
 use sierradb_protocol::{Command, PartitionId, StreamId, Value};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -186,7 +186,7 @@ impl DryRun {
             }
             None => {}
         }
-        let Ok(event) = TaggedEvent::read(stored) else { return Ok(false) };
+        let Ok(event) = Event::read(stored) else { return Ok(false) };
         if event.partition_id != partition {
             return Ok(false);
         }

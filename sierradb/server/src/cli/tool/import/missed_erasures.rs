@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sierradb_protocol::Value;
 use sierradb_protocol::limits::ERASE_IDS_MAX;
-use sierradb_protocol::reply::TaggedEvent;
+use sierradb_protocol::reply::Event;
 use uuid::Uuid;
 
 use crate::data::resp_client::RespError;
@@ -32,7 +32,7 @@ impl MissedErasures {
         if self.was_empty && matches!(reply, Ok(Value::Null)) {
             return;
         }
-        let stored = reply.ok().and_then(|reply| TaggedEvent::read(&reply).ok());
+        let stored = reply.ok().and_then(|reply| Event::read(&reply).ok());
         let (events, key) = match stored.filter(|it| self.is_rekeyed || it.partition_key == key) {
             Some(it) if it.payload.is_empty() && it.metadata.is_empty() && it.tags.is_empty() => {
                 return;

@@ -10,7 +10,7 @@ use sierradb::Feature;
 use sierradb_io::Io;
 use sierradb_protocol::command::{EErase, EGet, ETrim};
 use sierradb_protocol::limits::ERASE_IDS_MAX;
-use sierradb_protocol::reply::TaggedEvent;
+use sierradb_protocol::reply::Event;
 use sierradb_protocol::{Command, ErrorCode, StreamId, Value};
 use uuid::Uuid;
 
@@ -200,7 +200,7 @@ impl<'a> Remover<'a> {
         events.sort_unstable();
         let mut replies = self.fetch_events(&events, tell).await?.into_iter();
         events.retain(|(key, _)| {
-            let stored = replies.next().and_then(|reply| TaggedEvent::read(&reply.ok()?).ok());
+            let stored = replies.next().and_then(|reply| Event::read(&reply.ok()?).ok());
             !stored.is_some_and(|event| event.is_erased && event.partition_key == *key)
         });
         Ok(events)
