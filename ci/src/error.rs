@@ -29,7 +29,6 @@ pub(crate) enum Failure {
     /// Tidy found violations, which have already been printed.
     #[error("tidy found {count} problems (listed above)")]
     Tidy { count: usize },
-    /// The public API is not compatible with the released one; each change was printed.
     /// The load generator hit a connection error or an unexpected reply.
     #[error("failed to send requests to {addresses:?}: {source}")]
     Load { addresses: Vec<SocketAddr>, source: io::Error },
@@ -75,12 +74,6 @@ pub(crate) enum Failure {
     /// A client package missed a time limit, which a busy machine can cause too.
     #[error("{0}")]
     Late(String),
-    /// The source has errors that no generated mutant explains.
-    #[error("failed to build the simulator; fix these errors first:\n{errors}")]
-    Build { errors: String },
-    /// Seeds failed in the shadow pass; each was printed.
-    #[error("{count} seeds fail without a mutant; run the commands on the FAIL lines above")]
-    Seeds { count: usize },
     #[error(
         "`cargo ci faults` mounts disk images and creates network namespaces; run it as root on Linux"
     )]

@@ -22,7 +22,6 @@ mod fuzz;
 mod kubernetes;
 mod lint;
 mod llvm;
-mod mutate;
 mod nightly;
 mod release;
 mod shell;
@@ -52,8 +51,6 @@ enum Stage {
     Sim(sim::Seeds),
     /// That the simulator catches every deliberate bug
     Mutants(sim::Mutants),
-    /// Lists generated bugs that the simulator does not notice
-    Mutate(mutate::Options),
     /// The lines of core, cluster and server that the simulator reaches
     Coverage(coverage::Options),
     /// Real servers under power cuts, pauses and partitions, checked for linearizability; needs root
@@ -99,7 +96,6 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Tidy => tidy::run(&root),
         Stage::Sim(seeds) => sim::run(&root, &seeds),
         Stage::Mutants(mutants) => sim::mutants(&root, &mutants),
-        Stage::Mutate(options) => mutate::run(&root, &options),
         Stage::Coverage(options) => coverage::run(&root, &options),
         Stage::Faults(options) => faults::run(&root, &options),
         Stage::Kubernetes(options) => kubernetes::run(&root, &options),

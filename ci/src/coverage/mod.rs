@@ -6,5 +6,4 @@ mod report;
 mod run;
 
 pub(crate) use build::{is_wrapper, wrap_rustc};
-pub(crate) use lcov::is_measured;
 pub(crate) use run::{Options, run};

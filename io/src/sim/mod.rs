@@ -10,7 +10,7 @@
 //!   `directory_tree` models directories, and `inode` the cached and the durable contents (`image`) of a file.
 //! - `crash` decides what survives a crash, and `fault` defines the faults that can be injected. `history` records the
 //!   changes and syncs for the checkers.
-//! - `clock`, `entropy`, `task` and `probe` implement the other traits. `generated` switches generated mutants.
+//! - `clock`, `entropy`, `task` and `probe` implement the other traits.
 //! - `net` and `chunked_stream` provide in-memory connections, and `link_conformance` tests the contract of a cluster link.
 //!
 //! # Invariants
@@ -31,8 +31,6 @@ mod disk;
 mod entropy;
 mod fault;
 mod file;
-#[doc(hidden)]
-pub mod generated;
 mod history;
 mod host;
 mod image;

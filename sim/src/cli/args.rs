@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{bisect, mutants, replay, reproduce, run, scale, trial, view};
+use super::{bisect, mutants, replay, reproduce, run, scale, view};
 use crate::mutants::all;
 
 /// Runs SierraDB under simulated faults and checks that it keeps its promises.
@@ -18,9 +18,6 @@ use crate::mutants::all;
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// Switches on a generated mutant. Only the build of `cargo ci mutate` has any.
-    #[arg(long, global = true, hide = true)]
-    generated: Option<u16>,
 }
 
 const EXAMPLES: &str = "Examples:
@@ -54,8 +51,6 @@ enum Command {
     Reproduce(reproduce::ReproduceArgs),
     /// Enables each deliberate bug in turn and reports whether it is caught (needs the `mutants` feature).
     Mutants(mutants::MutantArgs),
-    #[command(hide = true)]
-    Trial(trial::TrialArgs),
     /// Counts messages and round trips, and fails if they grow by more than half from 9 nodes to the largest cluster.
     Scale(scale::ScaleArgs),
     /// Lists the promises, with their checkers, faults and lanes.
@@ -66,9 +61,6 @@ impl Cli {
     /// Runs the command and returns the process exit code.
     pub fn run(self) -> u8 {
         silence_panics();
-        if let Some(number) = self.generated {
-            sierradb_io::sim::generated::activate(number);
-        }
         let result = match self.command {
             Command::Run(args) => run::run(args),
             Command::Replay(args) => replay::replay(&args),
@@ -81,7 +73,6 @@ impl Cli {
             Command::Corpus(args) => replay::run_corpus(&args),
             Command::Reproduce(args) => reproduce::reproduce(&args),
             Command::Mutants(args) => mutants::run(&args),
-            Command::Trial(args) => Ok(trial::run(&args)),
             Command::Scale(args) => scale::run(args),
             Command::Promises => Ok(view::print_promises()),
         };

@@ -9,7 +9,6 @@ mod reproduce;
 mod run;
 mod save_failure;
 mod scale;
-mod trial;
 mod view;
 
 pub use args::{Cli, parse_seed};
