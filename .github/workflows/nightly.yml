@@ -60,9 +60,5 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup default 1.100 && rustup component add llvm-tools
+      - run: cargo install cargo-llvm-cov --locked
       - run: cargo ci coverage
-      - if: always()
-        uses: actions/upload-artifact@v4
-        with:
-          name: coverage
-          path: target/coverage/missed.txt

@@ -78,9 +78,7 @@ enum Stage {
 }
 
 fn main() -> ExitCode {
-    let outcome =
-        if coverage::is_wrapper() { coverage::wrap_rustc() } else { run(Arguments::parse().stage) };
-    match outcome {
+    match run(Arguments::parse().stage) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("FAILED: {failure}");
