@@ -12,12 +12,12 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 330
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup default 1.100 && rustup component add llvm-tools clippy rustfmt
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v6
         with:
           path: |
             target/nightly/failing.json
@@ -37,7 +37,7 @@ jobs:
         run: sudo chown --recursive "$USER" .
       # actions/cache saves only after a success, which is when there is no failing seed to keep.
       - if: always()
-        uses: actions/cache/save@v4
+        uses: actions/cache/save@v6
         with:
           path: |
             target/nightly/failing.json
@@ -45,7 +45,7 @@ jobs:
             target/fuzz/corpus
           key: nightly-${{ github.run_id }}-${{ github.run_attempt }}
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: nightly-report
           path: |
@@ -58,7 +58,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup default 1.100 && rustup component add llvm-tools
       - run: cargo install cargo-llvm-cov --locked
       - run: cargo ci coverage

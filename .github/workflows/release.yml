@@ -22,7 +22,7 @@ jobs:
       run:
         shell: bash # also sets pipefail
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup default 1.100
       - name: Compare the tag with the version of the workspace
         if: github.ref_type == 'tag'
@@ -33,10 +33,10 @@ jobs:
             exit 1
           fi
       - run: cargo ci tidy
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: sudo apt-get update && sudo apt-get install --yes python3-venv redis-tools
 
       - run: docker build --file ci/docker/Dockerfile --tag sierradb .
@@ -76,7 +76,7 @@ jobs:
           docker ps --all --quiet | xargs --no-run-if-empty --max-args 1 docker logs
           sudo journalctl --unit sierradb --no-pager
 
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: sierradb-${{ matrix.architecture }}
           path: target/release-files
