@@ -14,6 +14,9 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - run: rustup default 1.100 && rustup component add llvm-tools clippy rustfmt
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
       - run: cargo install cargo-fuzz --locked
       # Failing seeds of earlier nights are tried again, and new fuzz inputs build on the old.
