@@ -10,7 +10,7 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
         .map_err(|_| Failure::Missing { install: "cargo install cargo-deny --locked" })?;
     shell::step(root, "cargo", &["deny", "check", "bans", "licenses", "sources"])?;
     match shell::step(root, "cargo", &["deny", "fetch", "db"]) {
-        Ok(()) => shell::step(root, "cargo", &["deny", "check", "--disable-fetch", "advisories"]),
+        Ok(()) => shell::step(root, "cargo", &["deny", "check", "advisories"]),
         Err(failure) => {
             println!("advisories not checked; failed to fetch their database: {failure}");
             Ok(())
