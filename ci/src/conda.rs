@@ -5,7 +5,7 @@ use crate::shell;
 use std::path::Path;
 
 /// Installs `package` into the environment at `prefix`, which is created if it is missing.
-pub(crate) fn install(root: &Path, prefix: &Path, package: &str) -> Result<(), Failure> {
+pub fn install(root: &Path, prefix: &Path, package: &str) -> Result<(), Failure> {
     // Use `install` on an existing environment, because `create` would remove its packages.
     let verb = if prefix.join("conda-meta").is_dir() { "install" } else { "create" };
     let prefix = prefix.to_string_lossy();

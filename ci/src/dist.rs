@@ -5,6 +5,7 @@
 //! matched by symbol name.
 
 use crate::error::Failure;
+use crate::shell::target_dir;
 use crate::{bench, llvm, shell};
 use std::path::{Path, PathBuf};
 
@@ -21,11 +22,8 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     let [counts_text, merged_text] = [&counts, &merged].map(|path| path.to_string_lossy());
 
     let instrumented = build(root, &work.join("instrumented"), "generate", &counts_text)?;
-    let data = work.join("data");
     remove(&counts)?;
-    remove(&data)?;
-    bench::train(&instrumented, &data)?;
-    remove(&data)?;
+    bench::train(root, &instrumented)?;
     shell::step(root, &tools.profdata, &["merge", "--output", &merged_text, &counts_text])?;
     let optimized = build(root, &work.join("optimized"), "use", &merged_text)?;
 
@@ -48,11 +46,6 @@ fn build(root: &Path, dir: &Path, mode: &str, path: &str) -> Result<PathBuf, Fai
     arguments.extend(["--target", host, "--target-dir", &dir_text, "--config", &flags]);
     shell::step(root, "cargo", &arguments)?;
     Ok(dir.join(host).join("dist/sierradb"))
-}
-
-/// Returns the folder that Cargo builds in.
-pub(crate) fn target_dir(root: &Path) -> PathBuf {
-    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
 /// Removes a folder with its contents, if it exists.

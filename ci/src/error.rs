@@ -1,13 +1,12 @@
 //! The error type shared by all `cargo ci` stages.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
 /// Why a stage failed. Printed as the last line.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// A program could not be started, signalled or waited for.
     #[error("failed to run `{command}`: {source}")]
     Start { command: String, source: io::Error },
@@ -29,36 +28,14 @@ pub(crate) enum Failure {
     /// Tidy found violations, which have already been printed.
     #[error("tidy found {count} problems (listed above)")]
     Tidy { count: usize },
-    /// The load generator hit a connection error or an unexpected reply.
-    #[error("failed to send requests to {addresses:?}: {source}")]
-    Load { addresses: Vec<SocketAddr>, source: io::Error },
-    /// A Redis, Valkey or PostgreSQL binary for the benchmarks was not found and could not be installed.
+    /// This tool runs as root, and creating a PostgreSQL database as the user `nobody` failed.
     #[error(
-        "failed to find {name}; put it on PATH, or install micromamba so that it can be downloaded"
-    )]
-    Peer { name: &'static str },
-    /// The benchmark runs as root, and creating a PostgreSQL database as the user `nobody` failed.
-    #[error(
-        "{source}; PostgreSQL refuses to run as root and was started as `nobody`, who must be able to reach its programs and target/bench"
+        "{source}; PostgreSQL refuses to run as root and was started as `nobody`, who must be able to reach its programs and its data"
     )]
     Unprivileged { source: Box<Failure> },
     /// A server exited unsuccessfully during a graceful shutdown.
     #[error("a server failed during its shutdown, with {status}")]
     Shutdown { status: ExitStatus },
-    /// No benchmark matches `--only`.
-    #[error(
-        "no row of the selected groups contains the text of --only; run without it to see the names"
-    )]
-    NoRows,
-    /// A benchmark cannot give a valid result.
-    #[error("failed to measure: {what}")]
-    Measurement { what: String },
-    /// A server completed no request during a benchmark measurement.
-    #[error("{name} completed no request in its turn; raise --seconds")]
-    NoReplies { name: String },
-    /// Dropping files from the page cache had no effect.
-    #[error("cold loads read nothing from the disk; put {} on a file system that is not in memory", path.display())]
-    NotCold { path: PathBuf },
     /// Some clients failed their checks, which have already been printed.
     #[error("{count} clients failed their checks (listed above)")]
     Clients { count: usize },
@@ -92,9 +69,6 @@ pub(crate) enum Failure {
     /// An input of `cargo ci release` cannot be released.
     #[error("failed to make the release: {what}")]
     Release { what: String },
-    /// Some benchmark results missed their performance targets.
-    #[error("{low} benchmark results missed their limit")]
-    Floors { low: usize },
     /// A simulator-only feature is enabled for the server, or disabled for the simulator.
     #[error(
         "`cargo tree {way}`: feature `{feature}` is on for the product, or off for the simulator"
@@ -107,7 +81,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Returns a closure for `map_err` that turns an I/O error on `path` into a `Failure`.
-    pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         |source| Self::File { path, source }
     }

@@ -4,8 +4,8 @@ use crate::error::Failure;
 use crate::shell;
 use std::path::{Path, PathBuf};
 
-const MANIFEST: &str = "--manifest-path=ci/faults/Cargo.toml";
-const BUILD: [&str; 3] = [MANIFEST, "--locked", "--target-dir=target/faults"];
+const BUILD: [&str; 3] =
+    ["--manifest-path=ci/faults/Cargo.toml", "--locked", "--target-dir=target/faults"];
 /// The arguments of `setpriv` that run a program in new namespaces, which the kernel destroys when this process dies.
 const ISOLATION: [&str; 7] =
     ["--pdeathsig=KILL", "unshare", "--kill-child", "--pid", "--net", "--mount", "--mount-proc"];
@@ -45,14 +45,6 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
         Err(Failure::Ended { .. }) => Err(Failure::Faults { out }),
         outcome => outcome,
     }
-}
-
-/// Lints and tests the crate, which the commands for the workspace do not reach.
-pub(crate) fn check_crate(root: &Path) -> Result<(), Failure> {
-    shell::step(root, "cargo", &["fmt", MANIFEST, "--check"])?;
-    let lints = ["--all-targets", "--", "-D", "warnings"];
-    shell::step(root, "cargo", &[&["clippy"], &BUILD[..], &lints].concat())?;
-    shell::step(root, "cargo", &[&["test"], &BUILD[..]].concat())
 }
 
 fn absolute(path: &Path) -> Result<String, Failure> {

@@ -5,7 +5,7 @@ use crate::{binary, shell, tidy};
 use std::path::Path;
 
 /// The arguments for clippy. Warnings are denied here because setting `RUSTFLAGS` would drop `--cfg tokio_unstable`.
-pub(crate) const CLIPPY: [&str; 7] = [
+const CLIPPY: [&str; 7] = [
     "clippy",
     "--workspace",
     "--all-targets",
@@ -21,4 +21,14 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     tidy::run(root)?;
     binary::check_features(root)?;
     shell::step(root, "cargo", &CLIPPY)
+}
+
+/// Lints and tests `ci/<name>`, which the commands for the workspace do not reach.
+pub(crate) fn check_separate_crate(root: &Path, name: &str) -> Result<(), Failure> {
+    let manifest = format!("--manifest-path=ci/{name}/Cargo.toml");
+    let build = [&manifest, "--locked", "--target-dir=target/separate-crates"];
+    shell::step(root, "cargo", &["fmt", &manifest, "--check"])?;
+    let lints = ["--all-targets", "--", "-D", "warnings"];
+    shell::step(root, "cargo", &[&["clippy"], &build[..], &lints].concat())?;
+    shell::step(root, "cargo", &[&["test"], &build[..]].concat())
 }

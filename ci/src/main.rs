@@ -12,11 +12,9 @@ mod bench;
 mod binary;
 mod book;
 mod clients;
-mod conda;
 mod coverage;
 mod deny;
 mod dist;
-mod error;
 mod faults;
 mod fuzz;
 mod kubernetes;
@@ -24,13 +22,12 @@ mod lint;
 mod llvm;
 mod nightly;
 mod release;
-mod shell;
 mod sim;
 mod tidy;
 
+use ci::{conda, error, shell};
 use clap::{Parser, Subcommand};
 use error::Failure;
-use std::path::Path;
 use std::process::ExitCode;
 
 /// Checks, tests and measures SierraDB.
@@ -66,7 +63,7 @@ enum Stage {
     /// Clients of many languages on a real server, as a table
     Clients(clients::Options),
     /// SierraDB compared with Redis, Valkey, PostgreSQL, UmaDB and etcd: rates, CPU time, latency, memory, startup
-    Bench(Box<bench::Options>),
+    Bench(bench::Options),
     /// Builds the server for packages, with profile-guided optimization
     Dist,
     /// Writes the files of a release into target/release-files: server and client packages, the chart, checksums
@@ -101,20 +98,10 @@ fn run(stage: Stage) -> Result<(), Failure> {
         Stage::Nightly(options) => nightly::run(&root, &options),
         Stage::Book => book::run(&root),
         Stage::Clients(options) => clients::try_all(&root, &options),
-        Stage::Bench(_) if cfg!(debug_assertions) => run_optimised(&root),
         Stage::Bench(options) => bench::run(&root, &options),
         Stage::Dist => dist::run(&root),
         Stage::Release(options) => release::run(&root, &options),
         Stage::Deny => deny::run(&root),
         Stage::Binary => binary::run(&root),
     }
-}
-
-/// Runs the same command line again in a release build. The load generator shares the cores with the servers that it
-/// measures, so an unoptimised one would distort the figures.
-fn run_optimised(root: &Path) -> Result<(), Failure> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let mut command = vec!["run", "--quiet", "--release", "--package=ci", "--"];
-    command.extend(arguments.iter().map(String::as_str));
-    shell::step(root, "cargo", &command)
 }

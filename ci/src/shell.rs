@@ -6,11 +6,11 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
 /// Runs `program` in `dir` and shows its output. Fails if it exits unsuccessfully.
-pub(crate) fn step(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), Failure> {
+pub fn step(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), Failure> {
     step_with_env(dir, &[], program, arguments)
 }
 
-pub(crate) fn step_with_env(
+pub fn step_with_env(
     dir: &Path,
     environment: &[(&str, &str)],
     program: &str,
@@ -31,7 +31,7 @@ pub(crate) fn step_with_env(
 }
 
 /// Runs a program in `dir` and writes its stdout and stderr to `log`. The exit status is returned, not checked.
-pub(crate) fn logged(
+pub fn logged(
     dir: &Path,
     environment: &[(&str, &str)],
     program: &str,
@@ -54,11 +54,11 @@ pub(crate) fn logged(
 }
 
 /// Runs `program` in `dir` quietly and returns what it printed on stdout.
-pub(crate) fn output(dir: &Path, program: &str, arguments: &[&str]) -> Result<String, Failure> {
+pub fn output(dir: &Path, program: &str, arguments: &[&str]) -> Result<String, Failure> {
     output_with_env(dir, &[], program, arguments)
 }
 
-pub(crate) fn output_with_env(
+pub fn output_with_env(
     dir: &Path,
     environment: &[(&str, &str)],
     program: &str,
@@ -77,11 +77,16 @@ pub(crate) fn output_with_env(
         .map_err(|error| Failure::Output { command, what: error.to_string() })
 }
 
-pub(crate) fn workspace_root() -> Result<PathBuf, Failure> {
+pub fn workspace_root() -> Result<PathBuf, Failure> {
     let arguments = ["locate-project", "--workspace", "--message-format", "plain"];
     let manifest = output(Path::new("."), "cargo", &arguments)?;
     let manifest = PathBuf::from(manifest.trim_end());
     Ok(manifest.parent().map(Path::to_path_buf).unwrap_or_default())
+}
+
+/// Returns the folder that Cargo builds in.
+pub fn target_dir(root: &Path) -> PathBuf {
+    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
 fn line(program: &str, arguments: &[&str]) -> String {
@@ -91,7 +96,7 @@ fn line(program: &str, arguments: &[&str]) -> String {
 /// Builds a command without `RUSTFLAGS` and the variables that `cargo run` set for us. A variable such as
 /// `CARGO_PKG_NAME` would make cargo rebuild crates that depend on it, and `RUSTFLAGS` would silently replace the flags
 /// of `.cargo/config.toml`.
-pub(crate) fn clean_command(dir: &Path, program: &str, arguments: &[&str]) -> Command {
+pub fn clean_command(dir: &Path, program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.current_dir(dir).args(arguments);
     for (name, _) in std::env::vars_os() {

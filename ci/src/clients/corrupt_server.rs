@@ -1,10 +1,9 @@
 //! Starts a server with a corrupt event, for testing that a subscription ends at that event.
 
 use super::host::send_command;
-use crate::bench::StopKind;
-use crate::bench::request::Kind;
-use crate::bench::server::Server;
 use crate::error::Failure;
+use ci::process::StopKind;
+use ci::server::Server;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +12,7 @@ const PAYLOAD: &str = "these bytes will rot";
 
 /// Starts a server in which the first event of the stream `damaged` is corrupt.
 pub(super) fn start(binary: &Path, dir: &Path) -> Result<Server, Failure> {
-    let server = Server::start(Kind::SierraDb, binary, dir)?;
+    let server = Server::start(binary, dir, &[])?;
     for payload in [PAYLOAD, "these stay"] {
         let words = ["EAPPEND", "damaged", "Written", "PAYLOAD", payload];
         send_command(dir, server.address.port(), &words)?;
@@ -30,7 +29,7 @@ pub(super) fn start(binary: &Path, dir: &Path) -> Result<Server, Failure> {
     };
     let open = std::fs::OpenOptions::new().write(true).open(&file);
     open.and_then(|log| log.write_all_at(b"T", at)).map_err(Failure::file(file))?;
-    Server::start(Kind::SierraDb, binary, dir)
+    Server::start(binary, dir, &[])
 }
 
 /// Returns the paths of the files in all bucket directories.

@@ -1,9 +1,9 @@
 //! A test server that can be stopped, killed and restarted on the same port.
 
-use crate::bench::StopKind;
-use crate::bench::server::{Server, StartingServer, node_flags};
 use crate::error::Failure;
 use crate::shell;
+use ci::process::StopKind;
+use ci::server::{Server, StartingServer, node_flags};
 use socket2::{Domain, Socket, Type};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -6,9 +6,9 @@ use super::list::{CLIENTS, Client, DependencySet, FIRST};
 use super::programs::PROGRAMS;
 use super::report::{self, Row};
 use super::{corrupt_server, programs, scenarios, tls_server, version};
-use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
+use ci::server::Server;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -93,7 +93,7 @@ fn try_others(root: &Path, work: &Path, binary: &Path, options: &Options) -> Res
     let login = [("SIERRA_AUTH_PASSWORD", PASSWORD)];
     let mut servers = Servers {
         open: Host::start(binary, &data.join("open"))?,
-        locked: Server::start_with(binary, &data.join("locked"), &login)?,
+        locked: Server::start(binary, &data.join("locked"), &login)?,
         corrupt: corrupt_server::start(binary, &data.join("damaged"))?,
         guarded: tls_server::start(binary, &data.join("guarded"), BOARD_PASSWORD)?,
     };

@@ -1,8 +1,8 @@
 //! A test server that requires TLS, with a user who may only read `order-*` streams.
 
-use crate::bench::server::Server;
 use crate::error::Failure;
 use crate::shell;
+use ci::server::Server;
 use std::path::{Path, PathBuf};
 
 /// The file name of the CA certificate that clients must trust.
@@ -49,5 +49,5 @@ pub(super) fn start(
         ("SIERRA_TLS_ALLOW_PLAIN", "nobody"),
         ("SIERRA_AUTH_USERS", &users),
     ];
-    Ok((Server::start_with(binary, dir, &settings)?, dir.join(AUTHORITY)))
+    Ok((Server::start(binary, dir, &settings)?, dir.join(AUTHORITY)))
 }

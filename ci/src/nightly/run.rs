@@ -3,7 +3,7 @@
 use super::results::{Bug, FailingSeed, Lane, NightlyResults, Step, Target, read_verdict};
 use super::{page, report};
 use crate::error::Failure;
-use crate::{faults, fuzz, shell, sim};
+use crate::{fuzz, lint, shell, sim};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -51,7 +51,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     search.step("tests", &long, &["test", "--workspace", "--no-fail-fast"].map(str::to_owned))?;
     search.step("corpus", &[], &sim::corpus_command())?;
     night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
-    night.failed_steps.extend(faults::check_crate(root).err().map(|it| it.to_string()));
+    for name in ["bench", "faults"] {
+        let checked = lint::check_separate_crate(root, name);
+        night.failed_steps.extend(checked.err().map(|it| it.to_string()));
+    }
     let cuts = (options.hours.as_secs() * CUTS_PER_HOUR / 3_600).clamp(1, MAX_CUTS);
     let command = ["ci", "faults", "--cuts", &cuts.to_string()].map(str::to_owned);
     match read_verdict(&search.step("faults", &[], &command)?) {

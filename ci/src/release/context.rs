@@ -19,7 +19,7 @@ pub(super) struct Context<'a> {
 impl<'a> Context<'a> {
     /// Creates empty folders, so that nothing from an earlier run gets into the release.
     pub(super) fn create(root: &'a Path) -> Result<Self, Failure> {
-        let work = dist::target_dir(root).join("release-work");
+        let work = shell::target_dir(root).join("release-work");
         let out = work.join("out");
         dist::remove(&work)?;
         std::fs::create_dir_all(&out).map_err(Failure::file(&out))?;

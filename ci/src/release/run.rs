@@ -24,7 +24,7 @@ pub(crate) struct Options {
 
 /// Replaces `target/release-files`. The folder appears only when all of its files are complete.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
-    let folder = dist::target_dir(root).join("release-files");
+    let folder = shell::target_dir(root).join("release-files");
     tidy::check_versions(root)?;
     for (tool, install) in TOOLS {
         shell::output(root, tool, &["--version"]).map_err(|_| Failure::Missing { install })?;

@@ -2,7 +2,7 @@
 
 use super::context::{Context, VERSION};
 use crate::error::Failure;
-use crate::{dist, shell};
+use crate::shell;
 use std::env::consts::ARCH;
 use std::path::Path;
 
@@ -75,5 +75,5 @@ fn deb(context: &Context<'_>, binary: &str) -> Result<(), Failure> {
     let architecture = shell::output(context.root, "dpkg", &["--print-architecture"])?;
     let name = format!("deb/sierradb_{VERSION}_{}.deb", architecture.trim());
     context
-        .step("mv", &[&dist::target_dir(context.root).join(name).to_string_lossy(), &context.out])
+        .step("mv", &[&shell::target_dir(context.root).join(name).to_string_lossy(), &context.out])
 }

@@ -1,11 +1,11 @@
 //! One server or a cluster, and the faults of its nodes.
 
 use super::driver::STEP_TIMEOUT;
-use crate::bench::StopKind;
 use crate::clients::host::{Fault, Host, send_command};
 use crate::clients::tls_server::create_certificates;
 use crate::error::Failure;
 use crate::shell;
+use ci::process::StopKind;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::path::{Path, PathBuf};

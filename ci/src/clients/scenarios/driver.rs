@@ -1,8 +1,8 @@
 //! Exchanges lines of JSON with a running driver.
 
 use super::packages::Program;
-use crate::bench::Process;
 use crate::error::Failure;
+use ci::process::Process;
 use serde_json::Value;
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Write};

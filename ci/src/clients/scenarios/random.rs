@@ -1,6 +1,6 @@
 //! The random numbers of the checks that a seed repeats.
 
-use crate::bench::mix;
+use ci::random::mix;
 
 pub(super) struct Random(u64);
 
