@@ -1,4 +1,4 @@
-//! Runs the static checks: formatting, tidy, the server's features and clippy.
+//! Runs the static checks: formatting, tidy, the server's features, the benchmark's lock file and clippy.
 
 use crate::error::Failure;
 use crate::{binary, shell, tidy};
@@ -20,6 +20,9 @@ pub(crate) fn run(root: &Path) -> Result<(), Failure> {
     shell::step(root, "cargo", &["fmt", "--all", "--", "--check"])?;
     tidy::run(root)?;
     binary::check_features(root)?;
+    // That lock file has the version and the dependencies of this package, and `cargo ci dist` fails if it is stale.
+    let manifest = "--manifest-path=ci/bench/Cargo.toml";
+    shell::step(root, "cargo", &["update", "--quiet", "--workspace", "--locked", manifest])?;
     shell::step(root, "cargo", &CLIPPY)
 }
 

@@ -174,9 +174,7 @@ async fn drive<C>(
             }
         }
     };
-    FuturesUnordered::from_iter(clients.iter_mut().map(|it| run_client(it)))
-        .try_collect::<()>()
-        .await?;
+    FuturesUnordered::from_iter(clients.iter_mut().map(run_client)).try_collect::<()>().await?;
     Ok(sample.into_inner())
 }
 
