@@ -11,6 +11,7 @@ FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /app sierradb \
     && install --directory --owner sierradb --group 0 --mode 775 /app/data
 COPY --from=build /out/sierradb /usr/local/bin/sierradb
+COPY --from=build /src/LICENSE /out/THIRD-PARTY-NOTICES /usr/share/doc/sierradb/
 # Backups to S3 need the public CAs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --chmod=755 ci/docker/entrypoint.sh /usr/local/bin/

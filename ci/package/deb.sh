@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
-# Builds a Debian package of the server and its systemd units: ci/package/deb.sh [binary]
-# Without an argument, the script builds the binary first.
+# Builds a Debian package of the server and its systemd units: ci/package/deb.sh [binary [notices]]
+# The script builds the binary and the licence notices of its libraries, unless they are given.
 set -euo pipefail
 umask 022
 if [ $# -gt 0 ]; then binary=$(realpath --canonicalize-existing "$1"); fi
+if [ $# -gt 1 ]; then notices=$(realpath --canonicalize-existing "$2"); fi
 cd "$(dirname "$0")/../.."
 
 work=${CARGO_TARGET_DIR:-target}/deb
 rm -rf "$work/root"
 mkdir -p "$work/root"/{DEBIAN,usr/bin,usr/lib/systemd/system,etc/sierradb,usr/share/doc/sierradb,usr/share/bash-completion/completions}
 if [ $# = 0 ]; then ci/docker/build.sh "$work"; binary=$work/sierradb; fi
+if [ $# = 1 ]; then ci/package/notices.sh "$work/THIRD-PARTY-NOTICES"; fi
 
 root=$work/root
 install -m 755 "$binary" "$root/usr/bin/sierradb"
@@ -18,6 +20,7 @@ install -m 640 ci/package/sierra.toml "$root/etc/sierradb/"
 install -m 600 ci/package/backup.env "$root/etc/sierradb/"
 install -m 644 ci/package/alerts.yml ci/package/dashboard.json "$root/usr/share/doc/sierradb/"
 install -m 644 LICENSE "$root/usr/share/doc/sierradb/copyright"
+install -m 644 "${notices:-$work/THIRD-PARTY-NOTICES}" "$root/usr/share/doc/sierradb/THIRD-PARTY-NOTICES"
 "$binary" completions bash > "$root/usr/share/bash-completion/completions/sierradb"
 printf '/etc/sierradb/%s\n' sierra.toml backup.env > "$root/DEBIAN/conffiles"
 

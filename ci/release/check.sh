@@ -39,6 +39,10 @@ serve_and_store() {
     server=
 }
 
+expect_notices() {
+    grep --quiet '^  tokio ' "$1/THIRD-PARTY-NOTICES" || fail "$1 lacks the licence notices of the libraries"
+}
+
 checksums() {
     [ -f "$files/SHA256SUMS" ] || fail "$files has no SHA256SUMS; pass the folder that \`cargo ci release\` wrote"
     (cd "$files" && sha256sum --check --quiet --strict SHA256SUMS)
@@ -46,11 +50,13 @@ checksums() {
 
 tarball() {
     tar --extract --file "$files"/sierradb-*-linux-*.tar.gz
+    expect_notices ./sierradb-*
     serve_and_store ./sierradb-*/sierradb
 }
 
 deb() {
     dpkg-deb --extract "$files"/sierradb_*.deb .
+    expect_notices usr/share/doc/sierradb
     serve_and_store usr/bin/sierradb
 }
 
@@ -60,6 +66,7 @@ python_wheels() {
     PATH=$PWD/env/bin:$PATH
     pip install --quiet --disable-pip-version-check "$files"/sierradb_server-*.whl "$files"/sierradb-*.whl
     [ -x env/bin/sierradb ] || fail "the wheel did not install the program sierradb"
+    expect_notices env/lib/python*/site-packages/sierradb_server-*.dist-info/licenses
     timeout 60 python - <<'PROGRAM'
 from dataclasses import dataclass
 

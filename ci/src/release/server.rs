@@ -6,7 +6,9 @@ use crate::shell;
 use std::env::consts::ARCH;
 use std::path::Path;
 
-/// The files that the tarball holds beside the binary.
+/// The licence notices of the server's libraries, which each package has. The file is written to the working folder.
+const NOTICES: &str = "THIRD-PARTY-NOTICES";
+/// The files of the checkout that the tarball holds.
 const TARBALL_FILES: [&str; 7] = [
     "LICENSE",
     "ci/package/alerts.yml",
@@ -20,6 +22,7 @@ const TARBALL_FILES: [&str; 7] = [
 pub(super) fn package(context: &Context<'_>, binary: &Path) -> Result<(), Failure> {
     let stripped = format!("{}/sierradb", context.work);
     context.step("strip", &["-o", &stripped, &binary.to_string_lossy()])?;
+    context.step(&context.source("ci/package/notices.sh"), &[NOTICES])?;
     wheel(context, &stripped)?;
     tarball(context, &stripped)?;
     deb(context, &stripped)
@@ -33,8 +36,9 @@ fn wheel(context: &Context<'_>, binary: &str) -> Result<(), Failure> {
     let [data, info] = ["data", "dist-info"]
         .map(|suffix| format!("{}/wheel/sierradb_server-{VERSION}.{suffix}", context.work));
     context.step("install", &["-D", "--mode=755", binary, &format!("{data}/scripts/sierradb")])?;
-    let license = format!("{info}/licenses/LICENSE");
-    context.step("install", &["-D", "--mode=644", &context.source("LICENSE"), &license])?;
+    let licenses = format!("--target-directory={info}/licenses");
+    context
+        .step("install", &["-D", "--mode=644", &licenses, &context.source("LICENSE"), NOTICES])?;
 
     let metadata = format!(
         "Metadata-Version: 2.4\n\
@@ -42,7 +46,8 @@ fn wheel(context: &Context<'_>, binary: &str) -> Result<(), Failure> {
          Version: {VERSION}\n\
          Summary: The server and the command line tools of the event store SierraDB\n\
          License-Expression: {}\n\
-         License-File: LICENSE\n",
+         License-File: LICENSE\n\
+         License-File: {NOTICES}\n",
         env!("CARGO_PKG_LICENSE")
     );
     let wheel = format!(
@@ -62,7 +67,7 @@ fn tarball(context: &Context<'_>, binary: &str) -> Result<(), Failure> {
     let name = format!("sierradb-{VERSION}-linux-{ARCH}");
     context.step("install", &["-D", "--mode=755", binary, &format!("{name}/sierradb")])?;
     let files = TARBALL_FILES.map(|file| context.source(file));
-    let mut arguments = vec!["--mode=644", "--target-directory", &name];
+    let mut arguments = vec!["--mode=644", "--target-directory", &name, NOTICES];
     arguments.extend(files.iter().map(String::as_str));
     context.step("install", &arguments)?;
     let file = format!("--file={}/{name}.tar.gz", context.out);
@@ -71,7 +76,7 @@ fn tarball(context: &Context<'_>, binary: &str) -> Result<(), Failure> {
 }
 
 fn deb(context: &Context<'_>, binary: &str) -> Result<(), Failure> {
-    context.step(&context.source("ci/package/deb.sh"), &[binary])?;
+    context.step(&context.source("ci/package/deb.sh"), &[binary, NOTICES])?;
     let architecture = shell::output(context.root, "dpkg", &["--print-architecture"])?;
     let name = format!("deb/sierradb_{VERSION}_{}.deb", architecture.trim());
     context
