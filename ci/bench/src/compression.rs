@@ -122,7 +122,8 @@ fn compress(bench: &Bench) -> Result<()> {
     node.stop(StopKind::Polite)?;
     for name in SIDES {
         let bytes = sealed_bytes(&bench.dir.join(name).join("buckets"))?;
-        bench.figure(format!("bytes per {name} order event, with indexes"), bytes / events);
+        let each = bytes as f64 / events as f64;
+        bench.figure(format!("bytes per {name} order event, with indexes"), each.round());
     }
     Ok(())
 }
