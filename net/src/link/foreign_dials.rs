@@ -32,8 +32,7 @@ pub enum ForeignDial {
         /// The connecting node's listen address as a multiaddr, or an empty string if it is unknown.
         from: String,
     },
-    /// The connecting node authenticated with the cluster secret and then disconnected. Older versions do this when
-    /// they reach a node of another cluster.
+    /// The connecting node authenticated with the cluster secret and then disconnected. It may belong to a cluster.
     Unidentified,
 }
 

@@ -12,7 +12,8 @@ const MAGIC: [u8; 4] = *b"SRL1";
 /// Version of the protocol between nodes.
 const VERSION: u16 = 4;
 
-/// Minimum length of a greeting. Optional fields may follow, which older versions neither send nor read.
+/// Minimum length of a greeting. Further fields are optional, so that even a node of the oldest release gets a link, on
+/// which it is refused with a reason.
 const MIN_GREETING_LEN: usize = 52;
 
 /// The value of `Greeting::expects` when the sender dialed a seed address and does not know which node id to expect.

@@ -317,7 +317,7 @@ impl LinkContext {
                     self.foreign.record(&self.io, address, contact, foreign);
                 }
                 if own.node == Links::UNASSIGNED {
-                    // Without a greeting, the peer would take this process for a member that runs an older release.
+                    // Without a greeting, the peer would take this process for a member.
                     session::send_greeting(stream, own).await?;
                     return Err("it has answered, but this server is not a member yet".to_owned());
                 }

@@ -88,7 +88,7 @@ impl Links {
 async fn ask(wire: &mut PeerStream, own: Greeting, peer: Greeting) -> Result<Visited, CloseReason> {
     let (is_local, stream) = (wire.is_local(), &mut wire.stream);
     if peer.node == Links::UNASSIGNED {
-        // Without a greeting, the peer would take this process for a member that runs an older release.
+        // Without a greeting, the peer would take this process for a member.
         session::send_greeting(stream, Greeting { node: Links::UNASSIGNED, ..own }).await?;
         return Ok(Visited::Unassigned { cluster: peer.cluster, candidate: peer.candidate });
     }

@@ -21,7 +21,6 @@ use crate::peers::Peers;
 use crate::read::ReadRouter;
 use crate::replication::Replicas;
 
-const LAST_BACKUPS_SINCE_PROTOCOL: u32 = 4;
 
 /// Takes the snapshots of backups, and reads their frames.
 pub(crate) struct Backups {
@@ -74,7 +73,7 @@ impl Backups {
 
     fn supports_backups(&self, node: NodeId) -> bool {
         node != self.cx.id
-            && self.peers.node_views().get(&node).is_some_and(|it| it.is_up && !it.is_outdated)
+            && self.peers.node_views().get(&node).is_some_and(|it| it.is_up)
     }
 
     /// Counts the committed events of each bucket once. Every count is linearizable, but together they are no snapshot.
@@ -122,16 +121,14 @@ impl Backups {
         }
     }
 
-    /// Sends the times of the last backups to those of `nodes` that understand them, unless nothing was ever reported.
+    /// Sends the times of the last backups to `nodes`, unless nothing was ever reported.
     pub(crate) fn send_last_backups(&self, nodes: &[NodeId]) {
         let reports = self.cx.database.backup_reports();
         if reports == BackupReports::default() {
             return;
         }
         for node in nodes {
-            if self.peers.protocol_of(*node) >= LAST_BACKUPS_SINCE_PROTOCOL {
-                self.peers.send(*node, Rpc::LastBackups(reports));
-            }
+            self.peers.send(*node, Rpc::LastBackups(reports));
         }
     }
 

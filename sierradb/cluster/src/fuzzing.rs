@@ -46,12 +46,6 @@ pub fn decode_request(body: &[u8]) -> bool {
     }
 }
 
-/// Rewrites a greeting as release 0.5.0 sends it. Returns `None` for any other message.
-pub fn greeting_of_protocol_0(body: &Bytes) -> Option<Bytes> {
-    let Rpc::Greeting(greeting) = Envelope::decode(body).ok()?.content else { return None };
-    Some(greeting.into_protocol_0().encode())
-}
-
 /// Describes each message in a frame between nodes, for the simulator's traces.
 pub fn describe_frame(class: Class, body: &Bytes) -> Vec<String> {
     const MAX_CHARS: usize = 160;

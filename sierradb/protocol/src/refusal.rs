@@ -162,10 +162,6 @@ pub enum Refusal {
     )]
     PositionAhead { position: crate::Position },
     #[error(
-        "the leader of bucket {bucket} runs a release without conditions; upgrade all nodes first"
-    )]
-    OldLeader { bucket: u16 },
-    #[error(
         "event id {event_id} is already used in partition {partition} by a different event{}",
         describe_first_event(.first.as_deref())
     )]
@@ -310,10 +306,6 @@ pub enum Refusal {
     )]
     SkipNotNext { partition: PartitionId, sequence: u64 },
     #[error(
-        "the leader of bucket {bucket} runs a release without this EGROUP request; upgrade all nodes first"
-    )]
-    OldGroupLeader { bucket: u16 },
-    #[error(
         "delivery {delivery} of partition {partition} has expired or ended: stop working on its events and read again"
     )]
     DeliveryExpired { partition: PartitionId, delivery: u64 },
@@ -341,8 +333,6 @@ pub enum Refusal {
         "stream {stream_id} was not found under this partition key, but under {count} other(s): add PARTITION_KEY {key}"
     )]
     StreamUnderOtherKey { stream_id: Quoted, count: u64, key: Uuid },
-    #[error("node {node} runs a release without {command}; upgrade all nodes first")]
-    CommandUnsupported { command: &'static str, node: u32 },
     #[error(
         "BEFORE {before} is beyond the end of the stream, so nothing was trimmed: its last version is {last}"
     )]
@@ -489,7 +479,6 @@ impl Refusal {
             | Self::TimeInSeconds { .. }
             | Self::WriteKeyMissing
             | Self::PositionAhead { .. }
-            | Self::OldLeader { .. }
             | Self::GroupDiffers { .. }
             | Self::GroupFiltersTooLarge { .. }
             | Self::TooManyGroups { .. }
@@ -501,7 +490,6 @@ impl Refusal {
             | Self::StartInSeconds { .. }
             | Self::StartInFuture { .. }
             | Self::SkipNotNext { .. }
-            | Self::OldGroupLeader { .. }
             | Self::BeyondBatch { .. }
             | Self::NotInBatch { .. }
             | Self::RetryOutOfRange { .. }
@@ -510,7 +498,6 @@ impl Refusal {
             | Self::TrimHeld { .. }
             | Self::TrimFreesTags { .. }
             | Self::RepeatedElsewhere
-            | Self::CommandUnsupported { .. }
             | Self::TooManyRules { .. }
             | Self::Invalid { .. }
             | Self::FeatureUnsupported { .. }

@@ -128,7 +128,7 @@ impl MessageDrops {
 
 /// Returns the encoded content of a request or reply, whose first byte is its kind. Returns `None` for Raft frames and
 /// for messages without a request number, such as greetings. The format is that of `Envelope::encode` in `cluster`.
-pub fn rpc_content(class: Class, body: &[u8]) -> Option<&[u8]> {
+fn rpc_content(class: Class, body: &[u8]) -> Option<&[u8]> {
     let (before, lens) = body.split_last_chunk::<8>().filter(|_| class != Class::Raft)?;
     let len = usize::try_from(lens.as_slice().get_u32_le()).ok()?;
     let envelope = before.get(before.len().checked_sub(len)?..)?;

@@ -142,20 +142,6 @@ impl ForwardedBatch {
         self.left.extend(left);
     }
 
-    fn has_conditions(&self) -> bool {
-        self.left.iter().any(|open| !open.transaction.conditions().is_empty())
-    }
-
-    /// Fails the appends with conditions, because the leader runs an older release.
-    fn fail_conditional(&mut self, now: Mono) {
-        let (bucket_id, waited) = (self.bucket_id, now.since(self.arrival.now));
-        for open in self.left.extract_if(.., |open| !open.transaction.conditions().is_empty()) {
-            let refusal = Some(AppendError::OldLeader { bucket_id });
-            let error = final_error(bucket_id, waited, open.unresolved, refusal);
-            self.answers.send(open.number, Err(error));
-        }
-    }
-
     /// Fails all unanswered appends, at the deadline or at shutdown.
     fn fail_remaining(&mut self, now: Mono, is_stopped: bool) {
         let waited = now.since(self.arrival.now);
@@ -301,20 +287,12 @@ impl AppendRouter {
     }
 
     /// Starts an attempt to store the batch's unanswered appends through `leader`. Returns `None` if earlier batches
-    /// must be sent first, if it is not yet known whether the leader supports conditions, or if no append is left.
+    /// must be sent first.
     fn try_attempt(
         self: &Arc<Self>,
         forwarded: &mut ForwardedBatch,
         leader: (NodeId, u64),
     ) -> Option<AppendAttempt> {
-        let (node, _) = leader;
-        if node != self.cx.id && forwarded.has_conditions() && !self.peers.supports_filters(node)? {
-            self.cx.io.mark(site!("append.old_leader"));
-            forwarded.fail_conditional(self.cx.io.clock().now());
-            if forwarded.left.is_empty() {
-                return None;
-            }
-        }
         let begun = self.begin_attempt(forwarded, leader)?;
         #[cfg(feature = "recompute")]
         self.cx.io.recompute(|_| forwarded.place.recompute());
@@ -487,9 +465,7 @@ impl AppendRouter {
         let name = TaskName { role: "forwarded", key: id.peer.0.into() };
         let body = async move {
             let answers = this.local_results(&handle, term, pending).await.into_iter();
-            let refused = |it| {
-                WireAppendError::new(it, bucket_id).for_protocol(this.peers.protocol_of(id.peer))
-            };
+            let refused = |it| WireAppendError::new(it, bucket_id);
             let answer = |it: AppendReply| it.map(WireAppendResult::from).map_err(refused);
             this.peers.calls.reply(id, Rpc::Appended(answers.map(answer).collect()));
             drop(in_work);
@@ -552,24 +528,6 @@ mod tests {
 
     use super::*;
     use crate::append::batch::tests::transaction;
-
-    #[test]
-    fn a_leader_on_an_old_release_fails_only_conditional_appends() {
-        let absent = [Condition::Absent { selector: Selector::new(), from: 0 }];
-        let checked = transaction(0).with_conditions(&absent).unwrap();
-        let (queue, arrival) =
-            (Arc::new(AppendQueue::default()), Arrival { now: Mono(0), wall_ns: 0 });
-        let claims = [checked.clone(), checked, transaction(0)]
-            .map(|it| queue.push(PartitionId::new(3), it, arrival).0);
-        let mut forwarded = ForwardedBatch::new(0, queue.take_batch().unwrap(), CALL_TIMEOUT);
-        forwarded.apply_outcomes(vec![Outcome::Unknown(AppendError::Closing)], |_| 3);
-        forwarded.fail_conditional(Mono(0));
-        let [open, unsent, plain] =
-            claims.map(|claim| pin!(claim).poll(&mut Context::from_waker(Waker::noop())));
-        assert!(matches!(open, Poll::Ready(Err(AppendError::OutcomeUnknown { .. }))), "{open:?}");
-        assert_eq!(unsent, Poll::Ready(Err(AppendError::OldLeader { bucket_id: 0 })));
-        assert_eq!(plain, Poll::Pending);
-    }
 
     /// Simulates an append attempt that fails on corrupt data, calls `end` on the batch, and polls the append's result.
     fn after_corruption(end: impl FnOnce(&mut ForwardedBatch)) -> Poll<AppendReply> {

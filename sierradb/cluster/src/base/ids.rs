@@ -31,6 +31,10 @@ pub(crate) fn node_index(node: NodeId) -> u32 {
     node.0.saturating_sub(1)
 }
 
+/// The content of a variant that no node sends. The variant holds its place, because variants are encoded by number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Reserved {}
+
 #[cfg(test)]
 mod tests {
     use super::*;

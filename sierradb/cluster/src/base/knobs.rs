@@ -66,12 +66,6 @@ sierradb_io::knobs! {
     /// each chunk that is read within `FAST_CHUNK_TIME`.
     PIECE_EVENTS: usize = 32, least 1;
 
-    /// The most events that are read at a time from a node of an older release, to be filtered on this node.
-    UNFILTERED_EVENTS: usize = 1024, least 8;
-
-    /// Maximum size of the events in one unfiltered read from an older release. A single event may be larger.
-    UNFILTERED_BYTES: usize = 1 << 20, least 8 << 10;
-
     /// The number of a node's leaders that may store a small round at the same time, for every two workers. With
     /// the default of four buckets on three nodes, no leader has to wait.
     ROUND_TURNS: usize = 2, least 1;

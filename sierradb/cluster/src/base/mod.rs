@@ -7,5 +7,5 @@ pub mod limits;
 mod mutex;
 
 pub(crate) use context::NodeContext;
-pub(crate) use ids::{hosts_replica, is_removed, node_index, node_of, replica_id};
+pub(crate) use ids::{Reserved, hosts_replica, is_removed, node_index, node_of, replica_id};
 pub(crate) use mutex::lock;

@@ -1,7 +1,7 @@
 //! Finds the leaders of buckets that have no active replica on this node.
 //!
 //! Every node [reports](crate::membership::reconcile) what it leads. This node asks only if a request has failed, or if a peer sends
-//! no reports, as older releases do. The answers are hints: a wrong one delays a request but cannot change its result.
+//! no reports. The answers are hints: a wrong one delays a request but cannot change its result.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};

@@ -169,21 +169,6 @@ impl FeatureFlags {
         }
     }
 
-    /// Turns on the salting of new events once all nodes support redaction, and turns it off if any node does not. A
-    /// leader on an older release would mistake the retry of a salted append for a different append.
-    pub(crate) fn update_salting(&self) {
-        let layout = self.peers.topology();
-        let others = layout.table.rows.iter().map(NodeRow::node).filter(|node| *node != self.cx.id);
-        let has_redaction = |it: &Greeting| it.supports(Feature::Redaction.into());
-        let known: Vec<_> =
-            others.map(|node| self.peers.greetings().get(&node).map(has_redaction)).collect();
-        if known.contains(&Some(false)) {
-            self.cx.database.set_salting(false);
-        } else if !known.contains(&None) {
-            self.cx.database.set_salting(true);
-        }
-    }
-
     /// Returns true if the sender of `greeting` supports every feature that is enabled on this node.
     pub(crate) fn is_supported_by(&self, greeting: &Greeting) -> bool {
         greeting.supports(self.cx.database.features())

@@ -1,8 +1,7 @@
 //! Records the names that nodes announce in the node table.
 //!
 //! The leader of bucket 0 records each new or changed name that no other member has. A node that announces no name keeps
-//! its recorded one. Names do not affect placement, so they need no feature flag: if a leader of an older release drops
-//! them, a later leader records them again.
+//! its recorded one. Names do not affect placement, so they need no feature flag.
 //!
 //! While an active member has no name and a member is down, no new node joins through its seeds, because it may be that
 //! member.

@@ -41,8 +41,6 @@ struct PassInput {
     reports: Reports,
     /// Nodes whose reports are fresh.
     reachable: Vec<NodeId>,
-    /// A connected node whose version does not support membership changes.
-    outdated: Option<NodeId>,
 }
 
 pub(crate) struct Reconciler {
@@ -97,7 +95,7 @@ impl Reconciler {
         let nodes = layout.table.rows.iter().map(|row| row.node());
         let reachable = nodes.filter(|node| reports.get(*node).is_some()).collect();
         let look =
-            PassInput { now, reports, reachable, outdated: self.peers.outdated_peer(), layout };
+            PassInput { now, reports, reachable, layout };
         let mut before = std::mem::take(&mut self.leads);
         let (mut replicas, mut log_bytes) = (Vec::new(), BTreeMap::new());
         let mut corrupt = Vec::new();
@@ -145,7 +143,6 @@ impl Reconciler {
         let peers: Vec<_> = self.peers.node_views().values().cloned().collect();
         for peer in peers.into_iter().filter(|peer| peer.node != self.cx.id) {
             match peer.is_up {
-                true if peer.is_outdated => {}
                 true => self.peers.calls.notify(
                     CallId { peer: peer.node, number: *count },
                     Rpc::Report(report.clone()),
@@ -194,10 +191,9 @@ impl LeaderState {
         #[cfg(feature = "recompute")]
         io.recompute(|_| situation.check_decision(verdict));
         let stage = self.move_stage(look, members, verdict);
-        let is_held_up = table.is_paused || look.outdated.is_some();
         if let Decision::Take(step) = verdict
             && is_planning
-            && !is_held_up
+            && !table.is_paused
         {
             self.propose_step(reconciler, look, handle, members, step);
         }
@@ -259,7 +255,6 @@ impl LeaderState {
             Decision::Done => return None,
             Decision::Learning(id) => (MoveStage::Learning, node_of(id)),
             _ if look.layout.table.is_paused => (MoveStage::Paused, NodeId(0)),
-            _ if let Some(node) = look.outdated => (MoveStage::AwaitsUpgrade, node),
             Decision::Take(step) => {
                 let stage = match step {
                     Step::AddLearner(_) => MoveStage::Adding,

@@ -139,9 +139,6 @@ impl TableManager {
     ) -> Result<NodeTable, TableError> {
         let asked = async {
             loop {
-                if let Some(node) = self.peers.outdated_peer() {
-                    return Err(TableError::Outdated { node: node_index(node) });
-                }
                 if let Some(outcome) = self.send_to_leader(amendment).await {
                     return outcome;
                 }
@@ -198,9 +195,6 @@ impl TableManager {
     ) -> Option<Result<NodeTable, TableError>> {
         let handle = self.replicas.active(TABLE_BUCKET)?;
         loop {
-            if let Some(node) = self.peers.outdated_peer() {
-                return Some(Err(TableError::Outdated { node: node_index(node) }));
-            }
             let is_current = handle.catch_up().await;
             let (status, members) = (handle.status(), handle.members());
             if !is_current || status.leadership.leader != handle.id {

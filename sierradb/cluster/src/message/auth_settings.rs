@@ -65,12 +65,6 @@ pub trait AuthSource: Send + Sync {
 pub enum PeerAuth {
     /// The peer is down, or has not published its settings yet.
     Unknown,
-    /// The peer runs an older release that does not report its settings. Connecting to its client port shows whether it
-    /// requires authentication.
-    NotReported {
-        /// The host and port on which the peer serves clients.
-        client_address: String,
-    },
     /// The settings that the peer has reported.
     Reported(AuthSummary),
 }

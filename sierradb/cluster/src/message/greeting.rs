@@ -1,26 +1,34 @@
-//! The greeting, with which a node identifies itself on every new link. Each release has added fields at its end.
+//! The greeting, with which a node identifies itself on every new link. New fields go at its end.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sierradb::Features;
+use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use super::rpc::{Envelope, Rpc, default_if_missing};
+use super::rpc::{Envelope, EnvelopeError, Rpc, always_some, default_if_missing};
 use super::{AuthSummary, SecretUsers};
+use crate::base::node_index;
 use crate::topology::{Names, NodeName, NodeTable, Zone, Zones};
 
 /// The inter-node protocol version, which determines the messages that a node understands. A release that adds a kind
-/// of message increments it. Releases that send no version are treated as version 0.
+/// of message increments it.
 pub(crate) const PROTOCOL: u32 = 4;
+
+/// The [`PROTOCOL`] of the previous release. A peer with a lower one is refused.
+pub(super) const MIN_PROTOCOL: u32 = 4;
 
 /// The reason for refusing a peer when another process is connected with the same node id. The id of that process's
 /// data directory follows this prefix.
 pub(crate) const NODE_ID_TAKEN: &str = "NODE_ID_TAKEN ";
 
+/// The reason for refusing a peer whose release is older than the previous one.
+pub(crate) const RELEASE_TOO_OLD: &str = "RELEASE_TOO_OLD";
+
 /// The message with which a node identifies itself on every new link.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(crate) incarnation: Uuid,
     pub(crate) boot: u64,
@@ -32,16 +40,33 @@ pub(crate) struct Greeting {
     pub(crate) client_address: String,
     /// Whether the sender wants a greeting in reply.
     pub(crate) asks_back: bool,
-    /// The fields added in release 0.5.0. Release 0.4.0 neither sends nor reads them.
-    #[serde(deserialize_with = "default_if_missing")]
-    pub(crate) sequel: Option<TableTrailer>,
-    /// The fields added in protocol version 1. Release 0.5.0 neither sends nor reads them.
-    #[serde(deserialize_with = "default_if_missing")]
-    pub(crate) extras: Option<ProtocolTrailer>,
-    /// The zones. Release 0.6.0 neither sends nor reads them.
-    #[serde(deserialize_with = "default_if_missing")]
-    pub(crate) zones: Option<ZoneTrailer>,
-    /// The names. Release 0.7.0 neither sends nor reads them.
+    /// The sender's node table, if it belongs to a cluster. [`Self::table`] adds the zones and names.
+    #[serde(with = "always_some")]
+    pub(crate) bare_table: Option<NodeTable>,
+    /// The sender's [`PROTOCOL`].
+    #[serde(with = "always_some")]
+    pub(crate) protocol: u32,
+    /// Whether an existing cluster lists another directory for the sender, which therefore cannot found a cluster.
+    pub(crate) is_stand_in: bool,
+    pub(crate) cluster_name: String,
+    /// The sender's authentication settings; `None` until its server has published them.
+    pub(crate) access: Option<AuthSummary>,
+    /// Whether the sender asks for the receiver's user definitions.
+    pub(crate) wants_users: bool,
+    /// The sender's user definitions. They are sent only to a trusted peer that has asked for them.
+    pub(crate) users: Option<SecretUsers>,
+    /// The names of the features that the sender's release has.
+    pub(crate) supported: Vec<String>,
+    /// The names of the features that the sender has enabled.
+    pub(crate) enabled: Vec<String>,
+    /// The sender's order clock (the clock that orders events across buckets). Nodes that join a former single server
+    /// cannot recover it from the logs, because a single server serves `EALL ... ORDERED` without logging its clock.
+    pub(crate) order_clock_ns: u64,
+    /// The zone that the sender was started with.
+    #[serde(with = "always_some")]
+    pub(crate) zone: Option<Zone>,
+    /// The zones of the sender's node table.
+    pub(crate) table_zones: Option<Zones>,
     #[serde(
         deserialize_with = "default_if_missing",
         skip_serializing_if = "NameTrailer::is_empty"
@@ -64,50 +89,11 @@ impl NameTrailer {
     }
 }
 
-/// The part of a greeting that is sent by releases which support zones.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ZoneTrailer {
-    /// The zone that the sender was started with.
-    pub(crate) own: Option<Zone>,
-    /// The zones of the sender's node table.
-    pub(crate) table: Option<Zones>,
-}
-
-/// The part of a greeting that nodes send from protocol 1 on.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ProtocolTrailer {
-    /// The sender's [`PROTOCOL`].
-    pub(crate) protocol: u32,
-    /// Whether an existing cluster lists another directory for the sender, which therefore cannot found a cluster.
-    pub(crate) is_stand_in: bool,
-    pub(crate) cluster_name: String,
-    /// The sender's authentication settings; `None` until its server has published them.
-    pub(crate) access: Option<AuthSummary>,
-    /// Whether the sender asks for the receiver's user definitions.
-    pub(crate) wants_users: bool,
-    /// The sender's user definitions. They are sent only to a trusted peer that has asked for them.
-    pub(crate) users: Option<SecretUsers>,
-    /// The names of the features that the sender's release has.
-    pub(crate) supported: Vec<String>,
-    /// The names of the features that the sender has enabled.
-    pub(crate) enabled: Vec<String>,
-    /// The sender's order clock (the clock that orders events across buckets). Nodes that join a former single server
-    /// cannot recover it from the logs, because a single server serves `EALL ... ORDERED` without logging its clock.
-    pub(crate) order_clock_ns: u64,
-}
-
-/// The part of a greeting that is sent by versions which support membership changes.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct TableTrailer {
-    /// The sender's node table, if it belongs to a cluster.
-    pub(crate) table: Option<NodeTable>,
-}
-
 impl Greeting {
     pub(crate) fn set_table(&mut self, table: &NodeTable) {
         self.members = table.rows.iter().map(|row| (row.node().0, row.incarnation)).collect();
-        self.sequel = Some(TableTrailer { table: Some(table.clone()) });
-        self.zones.iter_mut().for_each(|it| it.table.clone_from(&table.zones));
+        self.bare_table = Some(table.clone());
+        self.table_zones.clone_from(&table.zones);
         self.names.table.clone_from(&table.names);
     }
 
@@ -122,61 +108,33 @@ impl Greeting {
     }
 
     pub(crate) fn is_replacement(&self) -> bool {
-        self.extras.as_ref().is_some_and(|extras| extras.is_stand_in)
-    }
-
-    /// Whether the sender's version is too old to support membership changes.
-    pub(crate) fn is_old_release(&self) -> bool {
-        self.sequel.is_none()
-    }
-
-    pub(crate) fn protocol(&self) -> u32 {
-        self.extras.as_ref().map_or(0, |extras| extras.protocol)
-    }
-
-    /// Returns the greeting as release 0.5.0, which has protocol 0, reads and sends it.
-    #[cfg(any(test, feature = "fuzzing"))]
-    pub(crate) fn into_protocol_0(self) -> Self {
-        Self { extras: None, zones: None, names: NameTrailer::default(), ..self }
-    }
-
-    /// Returns the sender's order clock, or 0 if the sender's release does not send one.
-    pub(crate) fn order_clock_ns(&self) -> u64 {
-        self.extras.as_ref().map_or(0, |extras| extras.order_clock_ns)
+        self.is_stand_in
     }
 
     /// Returns the sender's data directory id if the sender has no cluster yet and is waiting to join one.
     pub(crate) fn joining_incarnation(&self) -> Option<Uuid> {
-        (self.members.is_empty() && !self.is_old_release()).then_some(self.incarnation)
-    }
-
-    /// Returns the zone that the sender was started with.
-    pub(crate) fn zone(&self) -> Option<&Zone> {
-        self.zones.as_ref()?.own.as_ref()
+        self.members.is_empty().then_some(self.incarnation)
     }
 
     /// Returns the sender's node table, including its zones and names.
     pub(crate) fn table(&self) -> Option<NodeTable> {
-        let zones = self.zones.as_ref().and_then(|it| it.table.clone());
-        Some(
-            self.sequel
-                .as_ref()?
-                .table
-                .clone()?
-                .with_zones(zones)
-                .with_names(self.names.table.clone()),
-        )
+        let table = self.bare_table.clone()?;
+        Some(table.with_zones(self.table_zones.clone()).with_names(self.names.table.clone()))
     }
 
     /// Returns the names of the features that the sender of this greeting has enabled.
     pub(crate) fn enabled_features(&self) -> impl Iterator<Item = &str> {
-        self.extras.iter().flat_map(|extras| &extras.enabled).map(String::as_str)
+        self.enabled.iter().map(String::as_str)
     }
 
     pub(crate) fn supports(&self, features: Features) -> bool {
-        let supported = || self.extras.iter().flat_map(|extras| &extras.supported);
-        features.names().all(|name| supported().any(|it| it == name))
+        features.names().all(|name| self.supported.iter().any(|it| it == name))
     }
+}
+
+pub(crate) fn log_old_release(peer: NodeId) {
+    let (index, cause) = (node_index(peer), EnvelopeError::OldRelease);
+    tracing::error!("{RELEASE_TOO_OLD}: refused node {index}: {cause}");
 }
 
 /// Returns the client address of a greeting's sender. If the sender listens on all interfaces, the host is taken from

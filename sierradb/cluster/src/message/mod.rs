@@ -6,8 +6,8 @@
 //! # Invariants
 //!
 //! - Lengths are checked before memory is allocated, and protobuf never decodes bytes from the network.
-//! - Releases interoperate: new fields go at the end of a message, and new kinds of message are sent only to peers whose
-//!   greeting shows that they understand them.
+//! - A node works with the previous release: new fields go at the end of a message, and new kinds of message are sent
+//!   only to peers whose greeting shows that they understand them. The greeting of an earlier release does not decode.
 
 mod auth_settings;
 mod filter;
@@ -23,7 +23,7 @@ pub(crate) use auth_settings::SecretUsers;
 pub use auth_settings::{AnonymousAccess, AuthSource, AuthSummary, PeerAuth, UsersVersion};
 pub(crate) use filter::{WireSearch, conditions_bytes};
 pub(crate) use greeting::{
-    Greeting, NODE_ID_TAKEN, NameTrailer, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer,
+    Greeting, NODE_ID_TAKEN, NameTrailer, PROTOCOL, RELEASE_TOO_OLD, log_old_release, 
     reachable_client_address, with_link_host,
 };
 pub(crate) use read::{ReadReply, ReadRequest, WireRange};

@@ -6,11 +6,11 @@ use sierradb::{Direction, EventBatch, EventRecord, Matches, PartitionId, ReadRan
 use uuid::Uuid;
 
 use super::WireSearch;
+use crate::base::Reserved;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ReadRequest {
-    /// Looks up an event by id in all buckets that the receiving node holds.
-    Event { event_id: Uuid },
+    Reserved(Reserved),
     /// Reads a range of versions.
     Stream { partition: u16, stream_id: Bytes, range: WireRange },
     /// Reads a range of sequences.
@@ -19,20 +19,19 @@ pub(crate) enum ReadRequest {
     Version { partition: u16, stream_id: Bytes },
     /// Asks for the last sequence of a partition.
     Sequence { partition: u16 },
-    /// Looks up an event by id like `Event`, but requires that the receiving node has a replica of `bucket_id`.
+    /// Looks up an event by id in the receiving node's replica of `bucket_id`.
     EventIn { bucket_id: u16, event_id: Uuid },
     /// Like `Partition`, but also returns each event's append time. Requires the feature `order`.
     Timed { partition: u16, range: WireRange },
-    /// A filtered read of a partition. Requires protocol version 1.
+    /// A filtered read of a partition.
     Search { partition: u16, search: WireSearch, range: WireRange },
-    /// Reads a stream, or the whole partition if `stream_id` is `None`, including trimmed events. Requires protocol
-    /// version 1.
+    /// Reads a stream, or the whole partition if `stream_id` is `None`, including trimmed events.
     WithTrimmed { partition: u16, stream_id: Option<Bytes>, range: WireRange },
-    /// Asks for the positions of all events with this id, including trimmed events. Requires protocol version 1.
+    /// Asks for the positions of all events with this id, including trimmed events.
     Places { bucket_id: u16, event_id: Uuid },
-    /// Like `EventIn`, but a miss is reported at once, and proves nothing. Requires protocol version 2.
+    /// Like `EventIn`, but a miss is reported at once, and proves nothing.
     LikelyEvent { bucket_id: u16, event_id: Uuid },
-    /// Like `Search`, but includes trimmed events. Requires protocol version 3.
+    /// Like `Search`, but includes trimmed events.
     SearchWithTrimmed { partition: u16, search: WireSearch, range: WireRange },
 }
 

@@ -7,7 +7,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::replica::Membership;
 
-use super::rpc::default_if_missing;
+use crate::base::Reserved;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
@@ -16,16 +16,11 @@ pub(crate) struct NodeReport {
     pub(crate) table_version: u64,
     /// The sender's replicas, sorted by bucket.
     pub(crate) replicas: Vec<ReplicaReport>,
-    /// The log size in bytes, by bucket, for replicas that are learners or have learners. Release 0.5.0 neither sends
-    /// nor reads this field.
-    #[serde(deserialize_with = "default_if_missing")]
+    /// The log size in bytes, by bucket, for replicas that are learners or have learners.
     pub(crate) log_bytes: BTreeMap<u16, u64>,
-    /// The sender's disk problems. Releases before 0.7.0 neither send nor read this field.
-    #[serde(deserialize_with = "default_if_missing")]
+    /// The sender's disk problems.
     pub(crate) disk: DiskProblems,
-    /// The buckets whose logs are corrupt and could not be repaired so far. Releases before 0.8.0 neither send nor read
-    /// this field.
-    #[serde(deserialize_with = "default_if_missing")]
+    /// The buckets whose logs are corrupt and could not be repaired so far.
     pub(crate) corrupt: Vec<u16>,
 }
 
@@ -81,8 +76,8 @@ pub struct MoveProgress {
     pub entries_left: u64,
     /// The recent copy rate.
     pub bytes_per_second: u64,
-    /// The copy progress in bytes, which each node computes from the reports. `None` if a node involved runs a release
-    /// that does not report log sizes.
+    /// The copy progress in bytes, which each node computes from the reports. `None` if a node involved has not
+    /// reported its log size.
     #[serde(skip)]
     pub bytes: Option<CopyBytes>,
 }
@@ -117,8 +112,8 @@ pub enum MoveStage {
     AwaitsNode,
     /// Too few voters are caught up.
     AwaitsMajority,
-    /// A node's version does not support membership changes.
-    AwaitsUpgrade,
+    /// Never occurs.
+    Reserved(Reserved),
     /// The bucket has no leader, or its leader has not seen the latest node table.
     AwaitsLeader,
     /// An operator has paused all moves.
@@ -146,7 +141,6 @@ impl MoveStage {
             Self::Queued => ("waiting", "the node is queued; it copies other buckets first"),
             Self::AwaitsNode => ("waiting", "the node is down"),
             Self::AwaitsMajority => ("waiting", "too few voters are up and caught up"),
-            Self::AwaitsUpgrade => ("waiting", "the node must be upgraded first"),
             Self::AwaitsLeader => ("waiting", "the leader has not reported yet"),
             Self::Paused => ("paused", "run `sierradb cluster resume` to continue"),
         }
@@ -167,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_are_compatible_with_older_releases() {
+    fn a_report_has_the_layout_of_the_previous_release() {
         let members = Membership::first(vec![1, 2, 3]);
         let old = (7_u64, 9_u64, vec![ReplicaReport { bucket_id: 2, id: 1, members, lead: None }]);
         let log_bytes = BTreeMap::from([(2, 1 << 40)]);
@@ -185,17 +179,9 @@ mod tests {
             disk,
             corrupt: vec![2],
         };
-        let middle = (old.clone(), new.log_bytes.clone());
-        let bytes = postcard::to_vec(&middle).unwrap();
-        let without =
-            NodeReport { disk: DiskProblems::default(), corrupt: Vec::new(), ..new.clone() };
-        assert_eq!(postcard::from_bytes(&bytes), Ok(without.clone()));
-        let bytes = postcard::to_vec(&old).unwrap();
-        let without = NodeReport { log_bytes: BTreeMap::new(), ..without };
-        assert_eq!(postcard::from_bytes(&bytes), Ok(without));
-        let bytes = postcard::to_vec(&new).unwrap();
-        assert_eq!(postcard::from_bytes(&bytes), Ok(old));
-        assert_eq!(postcard::from_bytes(&bytes), Ok(middle));
+        let bytes = postcard::to_vec(&(old, &new.log_bytes, &new.disk, &new.corrupt)).unwrap();
+        assert_eq!(postcard::to_vec(&new).unwrap(), bytes);
         assert_eq!(postcard::from_bytes(&bytes), Ok(new));
+        assert_eq!(postcard::to_vec(&MoveStage::Paused).unwrap(), [11]);
     }
 }

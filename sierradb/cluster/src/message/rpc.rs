@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::filter::WireConditions;
+use super::greeting::MIN_PROTOCOL;
 use super::{Greeting, NodeReport, ReadReply, ReadRequest};
 use crate::topology::{Names, NodeTable, TableChange, TableError, Zones};
 
@@ -32,6 +33,10 @@ pub(crate) enum EnvelopeError {
     Lengths,
     #[error("the message has transactions, but is not an append")]
     UnexpectedTransactions,
+    #[error(
+        "it runs a release before 0.8.0. A node works only with the previous release, so upgrade the cluster through each release in turn: first all nodes to 0.8.0, then to this one"
+    )]
+    OldRelease,
     #[error(transparent)]
     Content(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, !>),
 }
@@ -86,11 +91,10 @@ pub(crate) enum Rpc {
     /// Asks the leader of bucket 0 to change the node table.
     Amend(TableChange),
     /// The reply to `Amend`: the resulting table or an error; `None` if the node is not the leader.
-    /// The second field holds the table's zones, which release 0.6.0 neither sends nor reads. The third holds its names,
-    /// which release 0.7.0 neither sends nor reads.
+    /// The other fields hold the table's zones and names.
     Amended(
         Option<Result<NodeTable, TableError>>,
-        #[serde(deserialize_with = "default_if_missing")] Option<Zones>,
+        Option<Zones>,
         #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Names::is_empty")]
         Names,
     ),
@@ -104,7 +108,7 @@ pub(crate) enum Rpc {
     Copy { bucket_id: u16, segment: u64, offset: u64, index: u64 },
     /// The reply to `Copy`: the segment number and the raw frames; `None` if they cannot be read.
     Copied(Option<(u64, Bytes)>),
-    /// A repair request or reply. Requires protocol version 1.
+    /// A repair request or reply.
     Repair(RepairCall),
     /// Asks a node that supports this feature to enable it.
     Enable { feature: String },
@@ -116,8 +120,7 @@ pub(crate) enum Rpc {
     Close { bucket_id: u16, time_ns: u64 },
     /// The reply to `Close`: the fields of a `ClosedBucket`, or `None` if the request failed.
     Closed(Option<(u64, Vec<u64>)>),
-    /// Like `Append`, but with the conditions of each transaction. Requires protocol version 1. It is a separate
-    /// variant, so that an older release can never store the transactions without checking the conditions.
+    /// Like `Append`, but with the conditions of each transaction. 
     AppendIf {
         term: u64,
         after: u64,
@@ -129,7 +132,7 @@ pub(crate) enum Rpc {
     Coordinate(Bytes),
     /// The reply to `Coordinate`; `None` if the server is not ready.
     Coordinated(Option<Bytes>),
-    /// The times of the last backups, as far as the sender knows. There is no reply. Requires protocol version 4.
+    /// The times of the last backups, as far as the sender knows. There is no reply.
     LastBackups(BackupReports),
 }
 
@@ -149,7 +152,7 @@ impl Rpc {
     }
 }
 
-/// The requests and replies that [`crate::repair`] uses. They require protocol version 1.
+/// The requests and replies that [`crate::repair`] uses.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RepairCall {
     /// Asks for the fingerprints of up to `count` entries from index `first` on.
@@ -164,7 +167,7 @@ pub(crate) enum RepairCall {
     /// Reports why the sender, as a bucket's leader, cannot copy its log to other replicas. `reason` is `None` once
     /// copying works again. There is no reply.
     Blocked { bucket_id: u16, reason: Option<String> },
-    /// Asks a replica in any state for the entries at a position in its files. Requires protocol version 4.
+    /// Asks a replica in any state for the entries at a position in its files.
     Salvage { bucket_id: u16, index: u64, segment: u64, offset: u64 },
     /// The reply to `Salvage`. The entries need not be committed.
     Salvaged(Vec<EntryParts>),
@@ -197,6 +200,9 @@ pub(super) const ENVELOPE_BYTES: usize = 64;
 
 /// The size of a message's trailer, which holds the envelope's length and the total length, each as a `u32`.
 const TRAILER_BYTES: usize = 8;
+
+/// The number of [`Rpc::Greeting`] on the wire.
+const GREETING_VARIANT: u32 = 5;
 
 /// The encoded size of the result of a one-event append, including its length prefix.
 const APPENDED_BYTES: usize = 69;
@@ -324,8 +330,6 @@ pub(crate) enum WireAppendError {
         offset: u64,
         cause: String,
     },
-    // Only a transaction with conditions can fail with `ConditionFailed` or `BeyondEnd`, so older releases never
-    // receive these variants.
     ConditionFailed {
         partition_id: u16,
         sequence: u64,
@@ -336,7 +340,6 @@ pub(crate) enum WireAppendError {
         partition_id: u16,
         from: u64,
     },
-    // This variant exists from protocol 2 on.
     SlowConditions {
         partition_id: u16,
     },
@@ -441,14 +444,6 @@ impl WireAppendError {
         }
     }
 
-    /// Converts this error to a variant that a peer with protocol version `protocol` can decode.
-    pub(crate) fn for_protocol(self, protocol: u32) -> Self {
-        match self {
-            Self::SlowConditions { partition_id } if protocol < 2 => Self::Busy { partition_id },
-            known => known,
-        }
-    }
-
     /// Converts back to an `AppendError`. Returns `None` if a stream id is invalid.
     pub(crate) fn into_error(self) -> Option<AppendError> {
         Some(match self {
@@ -499,7 +494,7 @@ impl Envelope {
         self.encode_with_clock(0)
     }
 
-    /// Like `encode`, but adds the sender's order clock if the content carries one. Older releases ignore these bytes.
+    /// Like `encode`, but adds the sender's order clock if the content carries one.
     pub(crate) fn encode_with_clock(mut self, clock_ns: u64) -> Bytes {
         let transactions = match &mut self.content {
             Rpc::Append { transactions, .. } | Rpc::AppendIf { transactions, .. } => {
@@ -538,26 +533,49 @@ impl Envelope {
             Some((before, before.len().checked_sub(len).filter(|_| whole == bytes.len())?))
         });
         let (before, start) = parts.ok_or(EnvelopeError::Lengths)?;
+        let fields = before.get(start..).unwrap_or_default();
         let (mut envelope, mut rest): (Self, _) =
-            postcard::take_from_bytes(before.get(start..).unwrap_or_default())?;
+            postcard::take_from_bytes(fields).map_err(|error| {
+                match postcard::take_from_bytes::<(u64, u32)>(fields) {
+                    // The greeting of an old release lacks fields.
+                    Ok(((_, GREETING_VARIANT), _)) => EnvelopeError::OldRelease,
+                    _ => error.into(),
+                }
+            })?;
         let clock_ns = rest.try_get_u64_le().ok().filter(|_| envelope.content.carries_clock());
         match &mut envelope.content {
             Rpc::Append { transactions, .. } | Rpc::AppendIf { transactions, .. } => {
                 *transactions = bytes.slice(..start);
             }
             _ if start > 0 => return Err(EnvelopeError::UnexpectedTransactions),
+            Rpc::Greeting(greeting) if greeting.protocol < MIN_PROTOCOL => {
+                return Err(EnvelopeError::OldRelease);
+            }
             _ => {}
         }
         Ok((envelope, clock_ns.unwrap_or(0)))
     }
 }
 
-/// Deserializes a field at the end of a message. Returns the default if it is missing, as in messages from earlier
-/// releases.
+/// Deserializes a field at the end of a message. Returns the default if the sender has left it out.
 pub(super) fn default_if_missing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(T::deserialize(deserializer).unwrap_or_default())
+}
+
+/// Encodes a field that the wire format declares as an `Option`, but that always has a value.
+pub(super) mod always_some {
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<S: Serializer, T: Serialize>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_some(value)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+        Option::deserialize(deserializer)?.ok_or_else(|| D::Error::custom("a field is missing"))
+    }
 }
 
 #[cfg(test)]
@@ -613,15 +631,6 @@ mod tests {
         let whole = greeting.len() - 4;
         greeting[whole] += 1;
         assert!(Envelope::decode(&greeting.into()).is_err(), "it brings no transactions");
-    }
-
-    #[test]
-    fn a_slow_conditions_error_is_sent_as_a_busy_error_to_release_0_6() {
-        let error = AppendError::SlowConditions { partition_id: 7 };
-        let told =
-            |protocol| WireAppendError::new(error.clone(), 3).for_protocol(protocol).into_error();
-        assert_eq!(told(1), Some(AppendError::Busy { partition_id: 7 }));
-        assert_eq!(told(2), Some(error.clone()));
     }
 
     #[test]

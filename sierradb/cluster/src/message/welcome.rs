@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
 use uuid::Uuid;
 
-use super::greeting::{Greeting, reachable_client_address};
-use super::rpc::{Envelope, Rpc, default_if_missing};
+use super::greeting::{Greeting, log_old_release, reachable_client_address};
+use super::rpc::{Envelope, EnvelopeError, Rpc, always_some};
 use crate::topology::{ClusterSpec, NodeName, NodeState, NodeTable};
 
 /// The information that a new directory needs to join a cluster.
@@ -23,9 +23,8 @@ pub struct JoinInfo {
     pub(crate) from: u32,
     /// The cluster address of the node that sent the welcome, as a multiaddr. The joining node fills it in.
     pub address: String,
-    /// Further information about the cluster. Release 0.5.0 neither sends nor reads this field.
-    #[serde(deserialize_with = "default_if_missing")]
-    pub(crate) details: Option<JoinDetails>,
+    #[serde(with = "always_some")]
+    pub(crate) details: JoinDetails,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +48,7 @@ pub enum VisitedNode {
     },
     /// An empty founder that waits for the other founders.
     Founder,
-    /// A node that belongs to a cluster or waits for one, but cannot describe it.
+    /// A node that belongs to a cluster or waits for one, but cannot describe it, or whose release is too old.
     OfCluster,
 }
 
@@ -57,7 +56,11 @@ impl VisitedNode {
     /// Decodes the first message of the node `peer` at the cluster address `address`. Returns `None` unless it is a
     /// greeting.
     pub fn decode(peer: NodeId, address: &str, message: &Bytes) -> Option<Self> {
-        let Rpc::Greeting(greeting) = Envelope::decode(message).ok()?.content else { return None };
+        let greeting = match Envelope::decode(message) {
+            Ok(Envelope { content: Rpc::Greeting(greeting), .. }) => greeting,
+            Err(EnvelopeError::OldRelease) => return Some(Self::OfCluster),
+            Ok(_) | Err(_) => return None,
+        };
         if greeting.members.is_empty() && !greeting.is_replacement() {
             return Some(Self::Founder);
         }
@@ -74,13 +77,18 @@ impl JoinInfo {
     /// address. Returns `None` if the member's node table does not list that id.
     pub async fn from_first_greeting(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
         link.set_waiting(true);
+        let mut is_logged = false;
         loop {
             let LinkEvent::Frame { peer, class: Class::Rpc, body, .. } = link.recv().await else {
                 continue;
             };
-            let Ok(Envelope { content: Rpc::Greeting(greeting), .. }) = Envelope::decode(&body)
-            else {
-                continue;
+            let greeting = match Envelope::decode(&body) {
+                Ok(Envelope { content: Rpc::Greeting(greeting), .. }) => greeting,
+                Err(EnvelopeError::OldRelease) if !std::mem::replace(&mut is_logged, true) => {
+                    log_old_release(peer);
+                    continue;
+                }
+                Ok(_) | Err(_) => continue,
             };
             let address = link.address_of(peer).unwrap_or_default();
             if let Some(welcome) = Self::from_greeting(greeting, peer, address) {
@@ -91,10 +99,9 @@ impl JoinInfo {
 
     /// Describes the cluster of `peer`, if its greeting has a node table.
     fn from_greeting(greeting: Greeting, peer: NodeId, address: String) -> Option<Self> {
-        let (table, order_clock_ns) = (greeting.table()?, greeting.order_clock_ns());
-        let details =
-            |cluster_name| JoinDetails { cluster_name, addresses: Vec::new(), order_clock_ns };
-        let details = greeting.extras.map(|extras| details(extras.cluster_name));
+        let table = greeting.table()?;
+        let Greeting { cluster_name, order_clock_ns, .. } = greeting;
+        let details = JoinDetails { cluster_name, addresses: Vec::new(), order_clock_ns };
         Some(Self { node: peer.0, incarnation: Uuid::nil(), table, from: peer.0, address, details })
     }
 
@@ -142,24 +149,19 @@ impl JoinInfo {
 
     /// Returns the cluster name, if the sender of the welcome knows one.
     pub fn cluster_name(&self) -> Option<&str> {
-        self.details.as_ref().map(|it| it.cluster_name.as_str()).filter(|name| !name.is_empty())
+        Some(self.details.cluster_name.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// Returns the order clock of the node that sent the welcome, or 0 if its release does not send one.
+    /// Returns the order clock of the node that sent the welcome.
     pub(crate) fn order_clock_ns(&self) -> u64 {
-        self.details.as_ref().map_or(0, |details| details.order_clock_ns)
-    }
-
-    /// Whether the sender runs release 0.5.0, which sends neither addresses nor a cluster name.
-    pub fn is_from_release_0_5(&self) -> bool {
-        self.details.is_none()
+        self.details.order_clock_ns
     }
 
     /// Returns the node id under which the table lists the joining directory. If it is not listed, returns the id of
     /// the member last seen at `address`, unless that member is leaving.
     pub fn member_at(&self, address: &str) -> Option<NodeId> {
         let own = self.table.rows.iter().find(|row| row.incarnation == self.incarnation);
-        let mut addresses = self.details.iter().flat_map(|details| &details.addresses).rev();
+        let mut addresses = self.details.addresses.iter().rev();
         let stays =
             |node: u32| self.table.row(NodeId(node)).filter(|row| row.state != NodeState::Leaving);
         let row = own
@@ -199,11 +201,11 @@ mod tests {
     fn join_info(table: NodeTable, incarnation: u128) -> JoinInfo {
         let addresses =
             vec![(2, "/ip4/10.0.0.2/tcp/1".to_owned()), (3, "/ip4/10.0.0.3/tcp/1".to_owned())];
-        let details = Some(JoinDetails {
+        let details = JoinDetails {
             cluster_name: "orders".to_owned(),
             addresses,
             order_clock_ns: Default::default(),
-        });
+        };
         let (incarnation, address) = (Uuid::from_u128(incarnation), String::new());
         JoinInfo { node: 1, incarnation, table, from: 1, address, details }
     }
@@ -221,18 +223,16 @@ mod tests {
     }
 
     #[test]
-    fn a_welcome_carries_zones_in_a_trailer_that_older_releases_ignore() {
+    fn a_welcome_carries_zones_in_a_trailer() {
         let new = join_info(table(3, 3).with_zones(Some(zones("abc"))), 99);
         assert_eq!(postcard::from_bytes(&new.encode()), Ok(join_info(table(3, 3), 99)));
         assert_eq!(JoinInfo::decode(&new.encode()), Some(new));
     }
 
     #[test]
-    fn welcome_messages_are_wire_compatible_with_release_0_5() {
+    fn a_welcome_has_the_layout_of_the_previous_release() {
         let new = join_info(table(3, 3), 99);
-        let old = (1_u32, new.incarnation, new.table.clone(), 1_u32, String::new());
-        let bytes = postcard::to_vec(&old).unwrap();
-        assert_eq!(JoinInfo::decode(&bytes), Some(JoinInfo { details: None, ..new.clone() }));
-        assert_eq!(postcard::from_bytes(&new.encode()), Ok(old));
+        let fields = (1_u32, new.incarnation, &new.table, 1_u32, "", Some(&new.details));
+        assert_eq!(new.encode(), postcard::to_vec(&fields).unwrap());
     }
 }

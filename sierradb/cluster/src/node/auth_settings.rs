@@ -19,7 +19,7 @@ impl Node {
         if node == self.id() {
             return self.parts.peers.auth_source().map(|source| source.summary());
         }
-        self.parts.peers.greetings().get(&node)?.extras.as_ref()?.access
+        self.parts.peers.greetings().get(&node)?.access
     }
 
     /// Returns each peer's authentication settings, as far as this node knows them.

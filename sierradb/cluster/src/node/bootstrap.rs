@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{BootstrapMode, NodeOptions};
 use crate::base::limits::{GREETING_INTERVAL, WAIT_LOG_INTERVAL};
 use crate::base::node_index;
-use crate::message::{Envelope, Greeting, NODE_ID_TAKEN, Rpc, reachable_client_address};
+use crate::message::{Envelope, EnvelopeError, Greeting, log_old_release, NODE_ID_TAKEN, Rpc, reachable_client_address};
 use crate::peers::{ClusterFile, ClusterFileError, derive_database_id};
 use crate::topology::{ClusterSpec, NodeName, NodeRow, NodeTable};
 
@@ -107,6 +107,8 @@ struct DiscoveredPeers {
     member: Option<String>,
     /// When a member last reported that another process is using the local node's id.
     taken_at: Option<Mono>,
+    /// The peers whose release is too old. Each may be a member of an existing cluster.
+    too_old: BTreeSet<NodeId>,
 }
 
 impl JoiningNode<'_> {
@@ -134,6 +136,7 @@ impl JoiningNode<'_> {
             if !self.record.is_stand_in
                 && self.options.may_found
                 && is_complete
+                && heard.too_old.is_empty()
                 && now >= earliest
                 && self.foreign_seed().is_none()
             {
@@ -165,6 +168,7 @@ impl JoiningNode<'_> {
                 LinkEvent::Frame { peer, epoch, class: Class::Rpc, body } => {
                     match Envelope::decode(&body).map(|envelope| envelope.content) {
                         Ok(Rpc::Greeting(greeting)) if greeting.members.is_empty() => {
+                            heard.too_old.remove(&peer);
                             heard.record_new_peer(peer, epoch, greeting, &self.peers);
                         }
                         Ok(Rpc::Greeting(greeting)) => {
@@ -183,6 +187,11 @@ impl JoiningNode<'_> {
                         Ok(Rpc::Dismissed { reason }) if reason.starts_with(NODE_ID_TAKEN) => {
                             if heard.taken_at.replace(now).is_none() {
                                 next_line = now;
+                            }
+                        }
+                        Err(EnvelopeError::OldRelease) => {
+                            if heard.too_old.insert(peer) {
+                                log_old_release(peer);
                             }
                         }
                         Ok(_) | Err(_) => {}
@@ -289,10 +298,8 @@ impl JoiningNode<'_> {
     /// Sends a greeting. Failures are ignored, because greetings are repeated.
     fn greet(&self, peer: NodeId) {
         let mut greeting = self.options.greeting(self.record);
-        if let Some(extras) = &mut greeting.extras {
-            // The other founders may have other settings, and must not create the cluster either.
-            extras.is_stand_in |= self.foreign_seed().is_some() || !self.options.may_found;
-        }
+        // The other founders may have other settings, and must not create the cluster either.
+        greeting.is_stand_in |= self.foreign_seed().is_some() || !self.options.may_found;
         self.link.try_send(peer, Class::Rpc, greeting.encode()).unwrap_or_default();
     }
 }

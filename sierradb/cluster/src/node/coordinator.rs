@@ -2,10 +2,6 @@
 //!
 //! The node says in which term it leads, confirms that with a majority, carries opaque requests to other nodes, and tells
 //! the [`Coordinator`] before a planned change of leader.
-//!
-//! # Invariant
-//!
-//! Requests go only to peers that understand them: their feature is enabled, or the peer has said that it supports it.
 
 use std::sync::Weak;
 
@@ -59,27 +55,6 @@ impl Node {
     /// Returns all nodes in the cluster's node table, including nodes that are down, joining or leaving.
     pub fn members(&self) -> Vec<NodeId> {
         self.parts.peers.topology().table.rows.iter().map(NodeRow::node).collect()
-    }
-
-    /// Whether another node is connected and runs a release with `feature`.
-    pub fn peer_supports(&self, peer: NodeId, feature: Feature) -> bool {
-        self.parts.peers.greetings().get(&peer).is_some_and(|it| it.supports(feature.into()))
-    }
-
-    /// Checks that all connected nodes run a release that supports `feature`, without enabling the feature.
-    ///
-    /// # Errors
-    /// Fails with [`EnableError::Unsupported`], which names a node that lacks the feature.
-    pub fn check_support(&self, feature: Feature) -> Result<(), EnableError> {
-        let greetings = self.parts.peers.greetings();
-        let older = greetings.iter().find(|(_, it)| !it.supports(feature.into()));
-        older.map_or(Ok(()), |(peer, _)| Err(EnableError::Unsupported(node_index(*peer))))
-    }
-
-    /// Returns the index of a connected node whose inter-node protocol version is below `protocol`.
-    pub fn find_older_peer(&self, protocol: u32) -> Option<u32> {
-        let greetings = self.parts.peers.greetings();
-        greetings.iter().find(|(_, it)| it.protocol() < protocol).map(|(peer, _)| node_index(*peer))
     }
 
     /// Sends a request to the coordinator of another node. Returns `None` if no reply arrives, in which case the

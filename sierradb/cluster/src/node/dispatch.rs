@@ -58,6 +58,7 @@ impl NodeParts {
                 LinkEvent::Down { peer, .. } if peer.0 > MAX_NODE => {}
                 LinkEvent::Up { peer, .. } => {
                     tracing::info!("node {} connected", node_index(peer));
+                    self.peers.forget_release(peer);
                     self.peers.greet(peer);
                 }
                 LinkEvent::Down { peer, .. } => {
@@ -89,6 +90,7 @@ impl NodeParts {
                             self.dispatch_rpc(peer, epoch, envelope);
                         }
                         Ok(_) => self.peers.greet(peer), // the peer's greeting was lost or not sent yet
+                        Err(EnvelopeError::OldRelease) => self.peers.refuse_old_release(peer, epoch),
                         Err(error) => {
                             tracing::warn!(node = node_index(peer), %error, "failed to decode a request from another node; ignoring it. Check that the nodes run compatible versions");
                         }
@@ -138,14 +140,13 @@ impl NodeParts {
             (it.is_up, it.refused) = (heard.is_ok(), heard.err());
             it.boot = heard.unwrap_or(it.boot);
             it.client_address.clone_from(&greeting.client_address);
-            it.is_outdated = greeting.is_old_release();
             it.waiting = greeting.joining_incarnation().filter(|_| {
                 heard.is_err() && may_replace && self.features.is_supported_by(&greeting)
             });
         });
         match heard {
             Ok(_) => {
-                self.cx.database.raise_order_clock(greeting.order_clock_ns());
+                self.cx.database.raise_order_clock(greeting.order_clock_ns);
                 let for_rivals =
                     vec![self.peers.reply_greeting(None).encode(), greeting.duplicate_refusal()];
                 self.peers.link.accept_peer(peer, epoch, for_rivals);
@@ -165,8 +166,9 @@ impl NodeParts {
             Ok(_) => self.peers.greetings().insert(peer, greeting),
             Err(_) => self.peers.greetings().remove(&peer),
         };
-        self.backups.send_last_backups(&[peer]);
-        self.features.update_salting();
+        if heard.is_ok() {
+ self.backups.send_last_backups(&[peer]);
+}
     }
 
     /// Starts using the node table that `trust` last saved, if it is new, and then exchanges greetings again with the
@@ -194,7 +196,6 @@ impl NodeParts {
             }
         }
         self.peers.set_topology(table);
-        self.features.update_salting();
         if !trust.is_member() {
             self.cx.io.mark(site!("node.removed"));
             self.cx.stop_replicas.cancel();

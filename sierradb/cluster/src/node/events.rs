@@ -133,8 +133,7 @@ impl Node {
         self.parts.reads.partition_sequence(self.read_mode(), partition)
     }
 
-    /// A linearizable [`Database::search`](sierradb::Database::search). `Matches::append_times_ns` holds zeros if the
-    /// answering node is too old to send them. That cannot happen once the database has the feature flag `order`.
+    /// A linearizable [`Database::search`](sierradb::Database::search).
     ///
     /// # Errors
     /// Fails with a [`ReadError`] if no replica can serve the read.

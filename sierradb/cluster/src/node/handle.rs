@@ -120,7 +120,7 @@ impl Node {
             reads.clone(),
         );
 
-        features.update_salting();
+        cx.database.set_salting(true);
         logs.into_iter().for_each(|log| host.start_replica(log));
         for bucket in buckets {
             let poll = reads.clone().poll_when_needed(bucket);

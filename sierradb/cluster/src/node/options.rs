@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
 use crate::message::{
-    Greeting, JoinInfo, NameTrailer, PROTOCOL, ProtocolTrailer, TableTrailer, ZoneTrailer,
+    Greeting, JoinInfo, NameTrailer, PROTOCOL, 
 };
 use crate::peers::{ClusterFile, random_id};
 use crate::topology::{ClusterSpec, NodeName, Zone};
@@ -127,8 +127,7 @@ impl NodeOptions {
             members: record.incarnations(),
             client_address: self.client_address.clone(),
             asks_back: true,
-            sequel: Some(TableTrailer { table: record.table.clone() }),
-            extras: Some(ProtocolTrailer {
+            bare_table: record.table.clone(),
                 protocol: PROTOCOL,
                 is_stand_in: record.is_stand_in,
                 cluster_name: self.cluster_name.clone(),
@@ -138,11 +137,8 @@ impl NodeOptions {
                 supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
                 enabled: Vec::new(),
                 order_clock_ns: 0,
-            }),
-            zones: Some(ZoneTrailer {
-                own: self.zone.clone(),
-                table: record.table.as_ref().and_then(|table| table.zones.clone()),
-            }),
+zone: self.zone.clone(),
+table_zones: record.table.as_ref().and_then(|table| table.zones.clone()),
             names: NameTrailer {
                 own: self.name.clone(),
                 table: record.table.as_ref().map(|table| table.names.clone()).unwrap_or_default(),
@@ -156,40 +152,43 @@ mod tests {
     use sierradb_io::NodeId;
 
     use super::*;
+    use crate::message::{Envelope, EnvelopeError};
     use crate::topology::node_table::tests::table;
     use crate::topology::zone::tests::zones;
 
-    #[test]
-    fn greetings_are_compatible_with_release_0_5() {
-        let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
-        record.set_table(table(3, 3));
-        let beginning = BootstrapMode::Alone { factor: 3 };
-        let new = NodeOptions::new("/data".into(), Default::default(), beginning).greeting(&record);
-        let Greeting { incarnation, boot, lives, members, sequel, .. } = new.clone();
-        let old = (incarnation, boot, lives, members, String::new(), true, sequel);
-        let bytes = postcard::to_vec(&old).unwrap();
-        assert_eq!(postcard::from_bytes(&bytes), Ok(new.clone().into_protocol_0()));
-        let bytes = postcard::to_vec(&new).unwrap();
-        assert_eq!(
-            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
-            (Ok(old), Ok(new))
-        );
+    /// Frames the encoded `fields` of a greeting as a message.
+    fn message(fields: impl serde::Serialize) -> bytes::Bytes {
+        let mut bytes = postcard::to_vec(&(0_u64, 5_u32, fields)).unwrap();
+        let len = u32::try_from(bytes.len()).unwrap();
+        bytes.extend([len, len + 8].map(u32::to_le_bytes).concat());
+        bytes.into()
     }
 
     #[test]
-    fn greetings_carry_zones_and_are_compatible_with_release_0_6() {
+    fn a_greeting_has_the_layout_of_the_previous_release_and_earlier_ones_are_refused() {
         let mut record = ClusterFile::new(NodeId(1), Uuid::from_u128(1));
         record.set_table(table(3, 3).with_zones(Some(zones("abc"))));
         let beginning = BootstrapMode::Alone { factor: 3 };
         let mut options = NodeOptions::new("/data".into(), Default::default(), beginning);
         options.zone = Zone::try_from("d".to_owned()).ok();
-        let bytes = postcard::to_vec(&options.greeting(&record)).unwrap();
-        let new: Greeting = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!((new.table(), new.zone()), (record.table, options.zone.as_ref()));
-        let Greeting { incarnation, boot, lives, members, sequel, extras, .. } = new.clone();
-        let old = (incarnation, boot, lives, members, String::new(), true, sequel, extras);
-        let old = postcard::to_vec(&old).unwrap();
-        assert!(bytes.starts_with(&old));
-        assert_eq!(postcard::from_bytes(&old), Ok(Greeting { zones: None, ..new }));
+        let own = options.greeting(&record);
+        let base = (own.incarnation, own.boot, &own.lives, &own.members, "", true);
+        let (table, zones) = (Some(&own.bare_table), Some((&own.zone, &own.table_zones)));
+        let details = |protocol: u32| {
+            let none = None::<()>;
+            Some((protocol, false, "", none, false, none, &own.supported, &own.enabled, 0_u64))
+        };
+        assert_eq!(own.clone().encode(), message((base, table, details(PROTOCOL), zones)));
+        let read: Greeting = postcard::from_bytes(&postcard::to_vec(&own).unwrap()).unwrap();
+        assert_eq!((read.table(), read.zone), (record.table, options.zone));
+        assert!(Envelope::decode(&message((base, table, details(4), zones))).is_ok());
+        for old in [
+            message(base),
+            message((base, table)),
+            message((base, table, details(1))),
+            message((base, table, details(3), zones)),
+        ] {
+            assert_eq!(Envelope::decode(&old), Err(EnvelopeError::OldRelease));
+        }
     }
 }

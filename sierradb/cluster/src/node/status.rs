@@ -118,13 +118,10 @@ impl Node {
     }
 
     /// Asks each voter of a bucket whether it has every entry committed so far. A voter that is down, suspended or too
-    /// slow to reply is reported as not caught up. Voters whose release is too old for the request are omitted.
+    /// slow to reply is reported as not caught up.
     pub async fn caught_up_voters(&self, bucket_id: u16) -> BTreeMap<NodeId, bool> {
         let parts = &self.parts;
-        let mut voters = parts.replicas.voters(bucket_id);
-        voters.retain(|node| {
-            !parts.peers.node_views().get(node).is_some_and(|it| it.is_up && it.is_outdated)
-        });
+        let voters = parts.replicas.voters(bucket_id);
         let ask = async |node| {
             let reply = parts.cx.io.timeout(CALL_TIMEOUT, self.is_caught_up(bucket_id, node)).await;
             (node, reply == Some(true))

@@ -1,9 +1,10 @@
 //! What this node knows about its peers: the node table, their greetings and reports, and which of them are up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use sierradb_io::{Class, ClusterLink, NodeId};
+use bytes::Bytes;
+use sierradb_io::{Class, ClusterLink, LinkEpoch, NodeId};
 use uuid::Uuid;
 
 use super::reports::{ReportCache, Reports};
@@ -11,7 +12,7 @@ use super::{PeerTrust, RpcEndpoint};
 use crate::base::{NodeContext, lock, node_index};
 use crate::message::{
     AuthSource, Envelope, Greeting, JoinDetails, JoinInfo, PeerAuth, Rpc, SecretUsers,
-    reachable_client_address,
+    RELEASE_TOO_OLD, log_old_release,
 };
 use crate::topology::{NodeName, NodeRow, NodeState, NodeTable, Topology, Zone};
 
@@ -30,8 +31,6 @@ pub struct NodeView {
     pub refused: Option<&'static str>,
     /// The node's state in the node table.
     pub state: NodeState,
-    /// Whether the node's version is too old to support membership changes.
-    pub is_outdated: bool,
     /// The id of an empty data directory that is waiting to replace the node's directory.
     pub waiting: Option<Uuid>,
 }
@@ -46,7 +45,6 @@ impl NodeView {
             boot: 0,
             refused: None,
             state,
-            is_outdated: false,
             waiting: None,
         }
     }
@@ -69,6 +67,8 @@ pub(crate) struct Peers {
     views: Mutex<BTreeMap<NodeId, NodeView>>,
     /// The last greeting of each trusted peer on its current link.
     greetings: Mutex<BTreeMap<NodeId, Greeting>>,
+    /// The peers that were refused on their current link, because their release is too old.
+    too_old: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Peers {
@@ -97,6 +97,7 @@ impl Peers {
             addresses: Mutex::new(trust.cluster_file().peers()),
             views: Mutex::new(views),
             greetings: Mutex::default(),
+            too_old: Mutex::default(),
         })
     }
 
@@ -121,21 +122,34 @@ impl Peers {
         self.connected().into_iter().for_each(|peer| self.greet(peer));
     }
 
-    /// Returns a peer's inter-node protocol version: 0 for release 0.5.0 and older, and for a peer that is not
-    /// currently trusted.
-    pub(crate) fn protocol_of(&self, peer: NodeId) -> u32 {
-        self.greetings().get(&peer).map_or(0, Greeting::protocol)
-    }
-
-    /// Returns whether a peer's release supports filtered reads and conditional appends, or `None` if the peer is not
-    /// currently trusted.
-    pub(crate) fn supports_filters(&self, peer: NodeId) -> Option<bool> {
-        self.greetings().get(&peer).map(|greeting| greeting.protocol() >= 1)
-    }
-
     /// Sends this node's greeting and asks for one in reply. If it is lost, one of the two nodes retries.
     pub(crate) fn greet(&self, peer: NodeId) {
-        self.send(peer, Rpc::Greeting(self.own_greeting()));
+        if !lock(&self.too_old).contains(&peer) {
+            self.send(peer, Rpc::Greeting(self.own_greeting()));
+        }
+    }
+
+    /// Answers the greeting of a peer whose release is too old, so that the peer logs the mismatch.
+    ///
+    /// [`Rpc::Dismissed`] would make the peer suspend its replicas, so one node that was upgraded too far would stop the
+    /// whole cluster. Instead, the peer is sent a feature that it cannot know. It then refuses this node, and tells its
+    /// operator to upgrade. Releases before 0.6.0 have no features, and log only a message that they cannot decode.
+    pub(crate) fn refuse_old_release(&self, peer: NodeId, epoch: LinkEpoch) {
+        self.mark_down(peer);
+        self.node_views().entry(peer).and_modify(|it| it.refused = Some(RELEASE_TOO_OLD));
+        self.link.refuse_peer(peer, epoch);
+        if lock(&self.too_old).insert(peer) {
+            log_old_release(peer);
+            let undecodable = Bytes::from_static(RELEASE_TOO_OLD.as_bytes());
+            self.link.try_send(peer, Class::Rpc, undecodable).unwrap_or_default();
+        }
+        let enabled = vec![RELEASE_TOO_OLD.to_owned()];
+        self.send(peer, Rpc::Greeting(Greeting { enabled, ..self.reply_greeting(None) }));
+    }
+
+    /// Lets a peer be greeted again on a new link, because it may have been upgraded.
+    pub(crate) fn forget_release(&self, peer: NodeId) {
+        lock(&self.too_old).remove(&peer);
     }
 
     /// Sends a message that needs no reply. It is lost if the link is down or has no room.
@@ -148,64 +162,45 @@ impl Peers {
         self.node_views().get(&node).is_some_and(|peer| peer.is_up)
     }
 
-    /// Returns a connected node whose version does not support membership changes.
-    pub(crate) fn outdated_peer(&self) -> Option<NodeId> {
-        self.node_views().values().find(|peer| peer.is_up && peer.is_outdated).map(|peer| peer.node)
-    }
-
     /// Returns this node's greeting, which asks the recipient to reply with a greeting of its own.
     fn own_greeting(&self) -> Greeting {
         let access = self.auth_source().map(|source| source.summary());
         let mut greeting = lock(&self.greeting).clone();
-        if let Some(extras) = &mut greeting.extras {
-            extras.access = access;
-            extras.order_clock_ns = self.cx.database.order_clock_ns();
-            extras.enabled = self.cx.database.features().names().map(str::to_owned).collect();
-        }
+        greeting.access = access;
+        greeting.order_clock_ns = self.cx.database.order_clock_ns();
+        greeting.enabled = self.cx.database.features().names().map(str::to_owned).collect();
         greeting
     }
 
     /// Builds the reply to a peer's greeting. `trusted` is the peer's greeting, or `None` if the peer is not trusted.
     pub(crate) fn reply_greeting(&self, trusted: Option<&Greeting>) -> Greeting {
         let mut greeting = Greeting { asks_back: false, ..self.own_greeting() };
-        if trusted.and_then(|it| it.extras.as_ref()).is_some_and(|extras| extras.wants_users)
-            && let Some(extras) = &mut greeting.extras
-        {
-            extras.users = self.auth_source().map(|source| SecretUsers(source.users()));
+        if trusted.is_some_and(|it| it.wants_users) {
+            greeting.users = self.auth_source().map(|source| SecretUsers(source.users()));
         }
         greeting
     }
 
     pub(crate) fn auth_of(&self, peer: NodeId) -> PeerAuth {
-        let link_address = self.link.address_of(peer);
-        match self.greetings().get(&peer) {
-            None => PeerAuth::Unknown,
-            Some(Greeting { extras: Some(extras), .. }) => {
-                extras.access.map_or(PeerAuth::Unknown, PeerAuth::Reported)
-            }
-            Some(greeting) => PeerAuth::NotReported {
-                client_address: reachable_client_address(greeting, link_address),
-            },
-        }
+        let access = self.greetings().get(&peer).and_then(|it| it.access);
+        access.map_or(PeerAuth::Unknown, PeerAuth::Reported)
     }
 
     /// Builds the welcome message for the data directory with id `incarnation`, which is to join the cluster as `node`.
     pub(crate) fn join_info(&self, node: NodeId, incarnation: Uuid, table: NodeTable) -> JoinInfo {
-        let cluster_name = lock(&self.greeting).extras.as_ref().map(|it| it.cluster_name.clone());
+        let cluster_name = lock(&self.greeting).cluster_name.clone();
         let addresses =
             lock(&self.addresses).iter().map(|(node, at)| (node.0, at.clone())).collect();
         let order_clock_ns = self.cx.database.order_clock_ns();
-        let details = |cluster_name| JoinDetails { cluster_name, addresses, order_clock_ns };
-        let details = cluster_name.map(details);
+        let details = JoinDetails { cluster_name, addresses, order_clock_ns };
         let from = self.cx.id.0;
         JoinInfo { node: node.0, incarnation, table, from, address: String::new(), details }
     }
 
     pub(crate) fn users_of(&self, peer: NodeId) -> Option<String> {
-        let users = self.greetings().get(&peer).and_then(|it| it.extras.as_ref()?.users.clone());
+        let users = self.greetings().get(&peer).and_then(|it| it.users.clone());
         if users.is_none() {
-            let mut greeting = self.own_greeting();
-            greeting.extras.iter_mut().for_each(|extras| extras.wants_users = true);
+            let greeting = Greeting { wants_users: true, ..self.own_greeting() };
             self.send(peer, Rpc::Greeting(greeting)); // the caller asks again
         }
         users.map(|SecretUsers(users)| users)
@@ -272,8 +267,8 @@ impl Peers {
 
     pub(crate) fn configured_zone_of(&self, node: NodeId) -> Option<Zone> {
         match node == self.cx.id {
-            true => lock(&self.greeting).zone().cloned(),
-            false => self.greetings().get(&node)?.zone().cloned(),
+            true => lock(&self.greeting).zone.clone(),
+            false => self.greetings().get(&node)?.zone.clone(),
         }
     }
 }

@@ -305,7 +305,6 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::message::greeting::TableTrailer;
     use crate::topology::node_table::TableChange;
     use crate::topology::node_table::tests::table;
 
@@ -332,19 +331,13 @@ mod tests {
         }
     }
 
-    /// Returns a greeting from node 2 in the format of release 0.4.0.
+    /// Returns a greeting from node 2.
     fn greeting(boot: u64, lives: &[u64]) -> Greeting {
         Greeting {
             incarnation: Uuid::from_u128(2),
             boot,
             lives: lives.to_vec(),
-            members: BTreeMap::new(),
-            client_address: String::new(),
-            asks_back: false,
-            sequel: None,
-            extras: None,
-            zones: None,
-            names: Default::default(),
+            ..Greeting::default()
         }
     }
 
@@ -368,22 +361,6 @@ mod tests {
         }
         let unheard = Member { boot: 0, life: 0, ..known };
         assert!(includes_known_boot(&greeting(1, &[10]), &unheard));
-    }
-
-    #[test]
-    fn greetings_are_compatible_with_release_0_4() {
-        let new = Greeting {
-            sequel: Some(TableTrailer { table: Some(table(3, 3)) }),
-            ..greeting(1, &[9])
-        };
-        let old = (new.incarnation, 1_u64, vec![9_u64], new.members.clone(), String::new(), false);
-        let bytes = postcard::to_vec(&old).unwrap();
-        assert_eq!(postcard::from_bytes(&bytes), Ok(greeting(1, &[9])));
-        let bytes = postcard::to_vec(&new).unwrap();
-        assert_eq!(
-            (postcard::from_bytes(&bytes), postcard::from_bytes(&bytes)),
-            (Ok(old), Ok(new))
-        );
     }
 
     #[test]
@@ -415,7 +392,7 @@ mod tests {
             assert_eq!(trust.verify_greeting(peer, LinkEpoch(1), &old, &NoLink).await, Ok(1));
             let next = table(3, 3).with_change(TableChange::Replace { node: 2, incarnation });
             let table = NodeTable::decode(50, &next.unwrap().unwrap().encode());
-            let new = Greeting { incarnation, sequel: Some(TableTrailer { table }), ..old.clone() };
+            let new = Greeting { incarnation, bare_table: table, ..old.clone() };
             assert_eq!(trust.verify_greeting(peer, LinkEpoch(2), &new, &NoLink).await, Ok(1));
             let refused = trust.verify_greeting(peer, LinkEpoch(3), &old, &NoLink).await;
             assert_eq!(refused, Err("INCARNATION_CHANGED"));

@@ -1,7 +1,7 @@
 //! Finds all events that share an id, for a user who may read only some of them.
 //!
 //! A node answers [`ReadRequest::Places`] with a stub for every such event, also for trimmed ones. A stub has only the
-//! partition, the sequence and the stream. An older release is asked [`ReadRequest::EventIn`], and finds at most one event.
+//! partition, the sequence and the stream.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::permits::ReadPermits;
 use super::reader_count::ReaderCount;
 use super::watermarks::PollState;
-use super::{ReadMode, SMALL_REPLY_BYTES, chunks, filtered};
+use super::{ReadMode, SMALL_REPLY_BYTES, chunks};
 use crate::base::NodeContext;
 use crate::base::limits::{CALL_TIMEOUT, LEADER_WAIT};
 use crate::leadership::Leaders;
@@ -194,9 +194,7 @@ impl ReadRouter {
         let here = self.read_local_event(bucket_id, event_id, self.catch_up(mode, partition)).await;
         let Err(error) = here else { return here };
         let question = ReadRequest::EventIn { bucket_id, event_id };
-        let event = self.remote_events(partition, question, error).await?.events.into_iter().next();
-        // A node of an older release can answer with an event from another bucket.
-        Ok(event.inspect(|it| self.record_remote_read(it.partition_id)))
+        Ok(self.remote_events(partition, question, error).await?.events.into_iter().next())
     }
 
     async fn read_local_event(
@@ -211,53 +209,6 @@ impl ReadRouter {
             None if handle.retired.is_cancelled() => Err(ReadError::NoLeader { bucket_id }),
             found => Ok(found),
         }
-    }
-
-    /// Translates a read request into a form that the release of `node` understands. Returns `None` if that release is
-    /// unknown because the node's greeting has not arrived.
-    fn adapt_request(&self, node: NodeId, question: &ReadRequest) -> Option<ReadRequest> {
-        let is_outdated =
-            || self.peers.node_views().get(&node).is_some_and(|peer| peer.is_outdated);
-        Some(match *question {
-            ReadRequest::LikelyEvent { bucket_id, event_id }
-                if self.peers.protocol_of(node) < 2 =>
-            {
-                self.adapt_request(node, &ReadRequest::EventIn { bucket_id, event_id })?
-            }
-            ReadRequest::Search { partition, range, .. }
-                if !self.peers.supports_filters(node)? =>
-            {
-                ReadRequest::Partition { partition, range: filtered::unfiltered_range(range) }
-            }
-            ReadRequest::SearchWithTrimmed { partition, range, .. }
-                if self.peers.protocol_of(node) < 3 =>
-            {
-                let range = filtered::unfiltered_range(range);
-                let unfiltered = ReadRequest::WithTrimmed { partition, stream_id: None, range };
-                self.adapt_request(node, &unfiltered)?
-            }
-            ReadRequest::EventIn { event_id, .. } | ReadRequest::Places { event_id, .. }
-                if is_outdated() =>
-            {
-                ReadRequest::Event { event_id }
-            }
-            // Send an older release the equivalent request without trimmed events. No event is missed, because trimming
-            // cannot be enabled while a node runs such a release.
-            ReadRequest::Places { bucket_id, event_id }
-                if !self.peers.supports_filters(node)? =>
-            {
-                ReadRequest::EventIn { bucket_id, event_id }
-            }
-            ReadRequest::WithTrimmed { partition, ref stream_id, range }
-                if is_outdated() || !self.peers.supports_filters(node)? =>
-            {
-                match stream_id.clone() {
-                    Some(stream_id) => ReadRequest::Stream { partition, stream_id, range },
-                    None => ReadRequest::Partition { partition, range },
-                }
-            }
-            _ => question.clone(),
-        })
     }
 
     /// Waits for the local replica even if it lags: for a forwarded read, a slow answer is better than none.
@@ -349,7 +300,7 @@ impl ReadRouter {
             tokio::select! {
                 biased; // a cancelled read should not be sent
                 () = sender.closed() => {}
-                reply = this.read_on_peer(node, bucket_id, &question) => drop(sender.send(reply)),
+                reply = this.read_on_peer(node, bucket_id, question) => drop(sender.send(reply)),
             }
         });
         reply.await.ok()?
@@ -359,14 +310,14 @@ impl ReadRouter {
         &self,
         node: NodeId,
         bucket_id: u16,
-        question: &ReadRequest,
+        question: ReadRequest,
     ) -> Option<ReadReply> {
         let has_leader =
             self.replicas.reachable_leader(bucket_id, |it| self.peers.is_up(it)).is_some();
         let permits = self.read_permits.acquire(node, bucket_id, has_leader);
         let _permits = self.cx.io.timeout(CALL_TIMEOUT, permits).await??;
         let asked =
-            self.peers.calls.request(node, Rpc::Read(self.adapt_request(node, question)?)).ok()?;
+            self.peers.calls.request(node, Rpc::Read(question)).ok()?;
         match self.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
             Rpc::Found(reply) => Some(reply),
             _ => None,
@@ -421,10 +372,6 @@ impl ReadRouter {
             })
         };
         Ok(match question {
-            ReadRequest::Event { event_id } => {
-                let event = database.read_event(event_id).await?;
-                EventBatch { events: event.into_iter().collect(), has_more: false }.into()
-            }
             ReadRequest::LikelyEvent { bucket_id, event_id }
                 if matches!(database.read_event_in(bucket_id, event_id).await, Ok(None)) =>
             {
@@ -485,19 +432,7 @@ impl ReadRouter {
     pub(crate) fn serve_read(self: &Arc<Self>, id: CallId, question: ReadRequest) {
         let this = Arc::clone(self);
         let body = async move {
-            let mut caught_up = Ok(());
-            if matches!(question, ReadRequest::Event { .. }) {
-                // The event may be in any partition, so all local replicas must catch up.
-                let buckets = 0..this.cx.database.bucket_count();
-                for bucket_id in buckets.filter(|id| this.replicas.handle(*id).is_some()) {
-                    let result = this.catch_up_for_peer(PartitionId::new(bucket_id)).await;
-                    caught_up = caught_up.and(result);
-                }
-            }
-            let found = match caught_up {
-                Ok(()) => this.read_within_budget(id.peer, question).await,
-                Err(error) => Err(error),
-            };
+            let found = this.read_within_budget(id.peer, question).await;
             let (found, slot) = found.unwrap_or_else(|error| match error {
                 // `NoSuchPartition` means that the bucket has just moved off this node.
                 ReadError::NoLeader { .. } | ReadError::NoSuchPartition { .. } => {

@@ -18,9 +18,6 @@ use crate::message::Rpc;
 use crate::peers::CallId;
 use crate::replication::{ReplicaHandle, Status};
 
-/// The first protocol version in which a `Watch` without known watermarks is answered at once.
-const IMMEDIATE_SINCE_PROTOCOL: u32 = 2;
-
 #[derive(Default)]
 pub(crate) struct PollState {
     demand: Arc<ReaderCount>,
@@ -123,7 +120,8 @@ impl ReadRouter {
         bucket_id: u16,
         is_first: bool,
     ) -> Option<Vec<u64>> {
-        let known = match is_first && self.peers.protocol_of(node) >= IMMEDIATE_SINCE_PROTOCOL {
+        // A `Watch` without known watermarks is answered at once.
+        let known = match is_first {
             true => Vec::new(),
             false => self.watermarks(bucket_id),
         };

@@ -48,8 +48,7 @@ impl Repairer {
     }
 
     fn broadcast_blocked(&self, bucket_id: u16, reason: Option<String>) {
-        let peers = self.peers.connected();
-        for peer in peers.into_iter().filter(|peer| self.peers.protocol_of(*peer) >= 1) {
+        for peer in self.peers.connected() {
             let call = RepairCall::Blocked { bucket_id, reason: reason.clone() };
             self.peers.calls.notify(CallId { peer, number: 0 }, Rpc::Repair(call));
         }

@@ -233,9 +233,6 @@ impl Repairer {
             self.peers.greet(node);
             return CheckResult::LeaderGone;
         }
-        if self.peers.protocol_of(node) == 0 {
-            return CheckResult::Passed; // an earlier release cannot be asked
-        }
         let bucket_id = handle.log.bucket_id();
         let remote =
             RemoteLog::new(self, node, bucket_id, RequiredRole::Leader { term: leader.term });

@@ -48,7 +48,7 @@ impl Repairer {
         if history.load(&self.cx.io).await.is_none() && self.may_lack_history() {
             let asked = async {
                 // Just after startup, no link is up yet.
-                while self.request_history(self.history_peers()).await.is_empty() {
+                while self.request_history(self.peers.connected()).await.is_empty() {
                     self.cx.io.sleep(LEADER_WAIT).await;
                 }
             };
@@ -62,12 +62,6 @@ impl Repairer {
     fn may_lack_history(&self) -> bool {
         let table = &self.peers.topology().table;
         table.charter.founders == 1 && !table.row(self.cx.id).is_some_and(|row| row.is_founder)
-    }
-
-    /// Returns the connected peers that understand a history request.
-    fn history_peers(&self) -> Vec<NodeId> {
-        let greetings = self.peers.greetings();
-        greetings.iter().filter(|(_, it)| it.protocol() >= 1).map(|(node, _)| *node).collect()
     }
 
     /// Asks `nodes` for their `history` file, and caches the first one received. Returns the nodes that replied.
@@ -102,7 +96,7 @@ impl Repairer {
             let boots: BTreeMap<_, _> =
                 self.peers.node_views().values().map(|it| (it.node, it.boot)).collect();
             asked.retain(|node, boot| boots.get(node) == Some(boot));
-            let mut nodes = self.history_peers();
+            let mut nodes = self.peers.connected();
             nodes.retain(|node| !asked.contains_key(node));
             let replied = self.request_history(nodes).await.into_iter();
             asked.extend(replied.filter_map(|node| Some((node, *boots.get(&node)?))));

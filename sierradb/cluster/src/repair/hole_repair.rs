@@ -17,9 +17,6 @@ use crate::base::limits::SALVAGE_ATTEMPTS;
 use crate::message::{EntryParts, RepairCall, Rpc};
 use crate::replication::ReplicaHandle;
 
-/// The first protocol version that has `RepairCall::Salvage`.
-const SALVAGE_SINCE_PROTOCOL: u32 = 4;
-
 /// The replicas of a bucket on other nodes.
 pub(super) struct PeerCopies<'a> {
     repairs: &'a Repairer,
@@ -49,15 +46,10 @@ impl<'a> PeerCopies<'a> {
         let EntryPlace { index, segment, offset } = place;
         let (node, failures) = self.nodes.get_mut(copy)?;
         while *failures < SALVAGE_ATTEMPTS && peers.is_up(*node) {
-            // An earlier release sends only committed entries, and only while its replica runs.
-            let request = match peers.protocol_of(*node) >= SALVAGE_SINCE_PROTOCOL {
-                true => Rpc::Repair(RepairCall::Salvage { bucket_id, index, segment, offset }),
-                false => Rpc::Entry { bucket_id, index },
-            };
+            let request = Rpc::Repair(RepairCall::Salvage { bucket_id, index, segment, offset });
             let reply = self.retired.run_until_cancelled(peers.calls.call(*node, request)).await?;
             let entries = match reply {
                 Some(Rpc::Repair(RepairCall::Salvaged(entries))) => entries,
-                Some(Rpc::EntryIs(entry)) => Vec::from_iter(entry),
                 _ => {
                     *failures += 1;
                     continue;

@@ -64,9 +64,9 @@ impl Repairer {
         .await;
     }
 
-    /// Sends a repair request, unless the node is down or its release does not support it.
+    /// Sends a repair request, unless the node is down.
     pub(super) fn send_request(&self, node: NodeId, call: RepairCall) -> Option<PendingReply> {
-        (self.peers.protocol_of(node) >= 1)
+        self.peers.is_up(node)
             .then(|| self.peers.calls.request(node, Rpc::Repair(call)).ok())?
     }
 }

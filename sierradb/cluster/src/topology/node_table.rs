@@ -62,7 +62,7 @@ pub(crate) struct NodeTable {
     /// message and file that contains a table must carry the zones separately, in a trailer.
     #[serde(skip)]
     pub(crate) zones: Option<Zones>,
-    /// The names of the nodes, which are carried like the zones. An older release drops them.
+    /// The names of the nodes, which are carried like the zones.
     #[serde(skip)]
     pub(crate) names: Names,
 }
@@ -125,10 +125,8 @@ pub enum TableError {
     NoNumber,
     #[error("too many nodes: the node table needs {len} bytes, but the limit is {most}")]
     TooLarge { len: u64, most: u64 },
-    #[error(
-        "node {node} runs a version that does not support membership changes; upgrade it first"
-    )]
-    Outdated { node: u32 },
+    #[error("{0:?}")]
+    Reserved(crate::base::Reserved),
     #[error("nothing to replace: node {node} is up with a valid data directory")]
     IsUp { node: u32 },
     #[error(
@@ -255,9 +253,8 @@ impl NodeTable {
 
     /// Returns true if this table is a newer version than `other` and belongs to the same cluster.
     ///
-    /// An older release that tries to join drops the zones from the tables that it stores and sends. Such a copy never
-    /// replaces a table with zones, and the complete table of the same version replaces it. A copy that has lost its names
-    /// is replaced in the same way.
+    /// A table that a release before 0.8.0 has stored may lack its zones or names. Such a copy never replaces a table
+    /// with zones, and the complete table of the same version replaces it.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         let owner = |it: &Self| (it.charter.cluster, it.charter.identity, it.charter.bucket_count);
         let is_newer = match (&self.zones, &other.zones) {

@@ -77,11 +77,6 @@ pub enum AppendError {
     /// this database.
     #[error("sequence {from} is beyond the end of partition {partition_id}")]
     BeyondEnd { partition_id: u16, from: u64 },
-    /// In a cluster, the leader of the bucket runs a release that cannot check conditions.
-    #[error(
-        "the leader of bucket {bucket_id} runs an older release that cannot check conditions; upgrade all nodes"
-    )]
-    OldLeader { bucket_id: u16 },
     /// An event id is already used by a different transaction. An exact retry succeeds instead.
     #[error("event id {event_id} is already used in partition {partition_id} by a different event")]
     Duplicate { event_id: Uuid, partition_id: u16 },
@@ -159,7 +154,6 @@ impl AppendError {
             Self::WrongVersion { .. }
             | Self::ConditionFailed { .. }
             | Self::BeyondEnd { .. }
-            | Self::OldLeader { .. }
             | Self::Duplicate { .. }
             | Self::KeyMismatch { .. }
             | Self::Invalid(_)

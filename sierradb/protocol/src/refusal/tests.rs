@@ -261,10 +261,6 @@ fn ewrite_errors_have_the_expected_codes_and_messages() {
             Refusal::ForeignKey { stream_id: a, expected: id(), got: Uuid::nil() },
             &format!("INVALIDARG stream 'a' belongs to key {KEY}, not {}", Uuid::nil()),
         ),
-        (
-            Refusal::OldLeader { bucket: 2 },
-            "INVALIDARG the leader of bucket 2 runs a release without conditions; upgrade all nodes first",
-        ),
     ];
     for (refusal, text) in rows {
         assert_eq!(format!("{} {refusal}", refusal.code()), text);

@@ -17,7 +17,6 @@ pub(crate) fn append_refusal(error: AppendError) -> Refusal {
         AppendError::BeyondEnd { partition_id, from } => {
             Refusal::BeyondEnd { partition: PartitionId::new(partition_id), from }
         }
-        AppendError::OldLeader { bucket_id } => Refusal::OldLeader { bucket: bucket_id },
         AppendError::Duplicate { event_id, partition_id } => {
             let partition = PartitionId::new(partition_id);
             Refusal::DuplicateEvent { event_id, partition, first: None }

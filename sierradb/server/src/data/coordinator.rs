@@ -26,20 +26,8 @@ pub(crate) const REFRESH_USERS: u8 = 3;
 /// The service id (first byte) of inter-node requests about erasure, trims and retention.
 pub(crate) const REMOVAL_SERVICE: u8 = 1;
 
-/// The service id (first byte) of the inter-node request for a node's `trim.grace_ms`. Nodes on release 0.6.0 do not
-/// support this request, and send an empty reply.
+/// The service id (first byte) of the inter-node request for a node's `trim.grace_ms`.
 pub(crate) const GRACE_SERVICE: u8 = 2;
-
-/// An optional trailing field of an inter-node message. Older releases ignore it, and in their messages it decodes as
-/// `None`.
-#[derive(Debug, Serialize)]
-pub(crate) struct TrailingField<T>(pub(crate) Option<T>);
-
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for TrailingField<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self(Option::deserialize(deserializer).unwrap_or(None)))
-    }
-}
 
 /// The target of a request: the id of another node, or `None` for this node.
 pub(crate) type Destination = Option<NodeId>;
@@ -200,22 +188,5 @@ impl Leadership {
             Some(term) => store.local().begin_append_in(term, note, Arrival::now(io)),
             None => store.local().begin_append_at(note, Arrival::now(io)),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn optional_trailing_message_field_is_backward_and_forward_compatible() {
-        let [old, new] =
-            [postcard::to_vec(&7_u64), postcard::to_vec(&(7_u64, TrailingField(Some(9_u64))))]
-                .map(Result::unwrap);
-        let read = |bytes| {
-            postcard::from_bytes::<(u64, TrailingField<u64>)>(bytes).map(|it| (it.0, it.1.0))
-        };
-        assert_eq!([read(&old), read(&new)], [Ok((7, None)), Ok((7, Some(9)))]);
-        assert_eq!(postcard::from_bytes::<u64>(&new), Ok(7));
     }
 }

@@ -395,16 +395,12 @@ impl<'a> Bootstrapper<'a> {
                 ForeignDial::ForMember { cluster, node, .. } => {
                     *cluster == own_cluster && node.is_some_and(may_be)
                 }
-                ForeignDial::Unidentified => welcome.is_from_release_0_5(),
+                ForeignDial::Unidentified => false,
             };
             let wait = self.port.discovery_timeout();
             match self.io.timeout(wait, links.wait_foreign_dial(is_wanted)).await {
                 Some(ForeignDial::ForMember { node, .. }) => return Ok(node.and_then(index_of)),
-                Some(ForeignDial::Unidentified) => {
-                    let cause = "a node is down and the cluster expects it at this address, so this server may be that node with an empty data directory. The contacted node runs an older version and cannot identify it; pass --node-index with the index of the node that `sierradb cluster status` shows as down";
-                    return Err(JoinFailure { cause: cause.to_owned(), is_transient: false });
-                }
-                None => {}
+                Some(ForeignDial::Unidentified) | None => {}
             }
         }
         Ok(self.cluster.index)

@@ -153,28 +153,6 @@ pub(crate) fn join_token(secret: Option<&str>) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
-/// Returns whether the server at `address` gives full access to clients that do not log in, or `None` if it is
-/// unreachable.
-pub(crate) async fn allows_anonymous(io: &Io, address: &str) -> Option<bool> {
-    let server = ServerArgs { server: Some(address.to_owned()), ..ServerArgs::default() };
-    let users =
-        async { RespClient::connect(io, &server).await?.request(&Command::Acl(Acl::List)).await };
-    let is_unlimited = |line: &Value| {
-        let Value::Bulk(line) = line else { return false };
-        let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-        matches!(words.as_slice(), [b"user", b"default", .., b"+@all"])
-            && words.contains(&&b"~*"[..])
-    };
-    match users.await {
-        Ok(Value::Array(lines)) => Some(lines.iter().any(is_unlimited)),
-        Err(error) if error.is_transient() => None,
-        // Treat any error reply other than `NOPERM` as full access. Such a reply comes from release 0.4.0, which has no
-        // access restrictions by user and does not know `ACL LIST`.
-        Err(RespError::Refused { code, .. }) => Some(code != ErrorCode::NoPerm),
-        Ok(_) | Err(_) => Some(false),
-    }
-}
-
 fn unexpected_reply() -> JoinFailure {
     JoinFailure {
         cause: "the node sent an unexpected reply; check that it runs a compatible version"

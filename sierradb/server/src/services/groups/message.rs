@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use sierradb_protocol::{ErrorCode, Refusal};
 use uuid::Uuid;
 
-use crate::data::coordinator::TrailingField;
 
 /// The id of a group and the version of its definition.
 pub(super) type GroupId = (Uuid, u64);
@@ -35,7 +34,8 @@ pub(super) enum Outcome {
     /// The encoded reply of `READ`.
     Batch(Bytes),
     Peeked(PeekReply),
-    Partitions(Vec<PartitionRow>, TrailingField<Vec<BackoffRow>>, TrailingField<Vec<LanesRow>>),
+    /// Both options always have a value.
+    Partitions(Vec<PartitionRow>, Option<Vec<BackoffRow>>, Option<Vec<LanesRow>>),
     Parked(Vec<ParkedRow>),
 }
 
@@ -69,7 +69,7 @@ pub(super) struct BackoffRow {
     pub(super) last_error: Option<String>,
 }
 
-/// The lanes of the partition whose `PartitionRow` has the same index. Releases before 0.8.0 do not send it.
+/// The lanes of the partition whose `PartitionRow` has the same index.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct LanesRow {
     /// The main position of each lane.

@@ -26,7 +26,7 @@ use crate::base::errors;
 use crate::base::limits::{
     GROUP_LEADER_WAIT, GROUP_OFFER_WAIT, GROUP_TICK, PARKED_LISTED_MAX, SEARCH_TIME_MS,
 };
-use crate::data::coordinator::{self, AttemptError, Destination, RetryPolicy, TrailingField};
+use crate::data::coordinator::{self, AttemptError, Destination, RetryPolicy};
 
 /// To avoid a busy loop, `EGROUP READ` sleeps briefly after this many attempts in which a bucket appeared to have
 /// events but yielded no batch.
@@ -115,7 +115,7 @@ impl GroupRouter<'_> {
                 return Err(unexpected_reply());
             };
             let (mut waits, mut lanes) =
-                (waits.0.into_iter().flatten(), lanes.0.into_iter().flatten());
+                (waits.into_iter().flatten(), lanes.into_iter().flatten());
             for PartitionRow { partition, next, lag, consumer, tries, parked } in rows {
                 let mut row = GroupPartition::new(PartitionId::new(partition), next, lag);
                 (row.consumer, row.tries, row.parked) = (consumer, tries, parked);
@@ -316,37 +316,11 @@ impl GroupRouter<'_> {
         let Some(peer) = node else {
             return serve::run(self.service, self.group, bucket_id, command, self.dialect).await;
         };
-        if is_newer_than_0_6(command)
-            && let Some(node) = self.service.database.node()
-            && !node.peer_supports(peer, Feature::GroupSettings)
-        {
-            // If no connected node is older, this one is merely unreachable.
-            return Err(match node.check_support(Feature::GroupSettings) {
-                Ok(()) => GroupError::NotLeader,
-                Err(_) => Refusal::OldGroupLeader { bucket: bucket_id }.into(),
-            });
-        }
         let is_resp3 = self.dialect == Dialect::Resp3;
-        let request = |command: EGroup| {
-            let args = Command::from(command).to_args();
-            Request::Run { group: self.group_id(), bucket_id, args, is_resp3 }
-        };
-        if let EGroup::Skip { group, .. } = command {
-            // A leader that does not report its lanes cannot parse `SKIP` either.
-            let info =
-                send_request(self.service, peer, &request(EGroup::Info(group.clone()))).await?;
-            if matches!(info, Outcome::Partitions(_, _, TrailingField(None))) {
-                return Err(Refusal::OldGroupLeader { bucket: bucket_id }.into());
-            }
-        }
-        send_request(self.service, peer, &request(command.clone())).await
+        let args = Command::from(command.clone()).to_args();
+        let request = Request::Run { group: self.group_id(), bucket_id, args, is_resp3 };
+        send_request(self.service, peer, &request).await
     }
-}
-
-/// Returns whether 0.6.0 cannot parse `command`. Such a leader would report an internal error.
-fn is_newer_than_0_6(command: &EGroup) -> bool {
-    matches!(command, EGroup::Fail { .. } | EGroup::Resume(_))
-        || matches!(command, EGroup::Read(it) if it.is_whole || it.with_position)
 }
 
 /// Asks the connected nodes to refresh their group definitions, and waits at most `GROUP_TICK` for their replies.

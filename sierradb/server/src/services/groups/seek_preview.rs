@@ -40,8 +40,8 @@ impl GroupRouter<'_> {
             let parks: BTreeMap<_, _> =
                 parks.map(|it| (&*it.stream_id, it.partition_sequence)).collect();
             preview.unparked += row.parked;
-            // The list of parked streams has a limit, and a leader before 0.8.0 does not report its lanes.
-            if (parks.len() as u64) < row.parked || (lanes.is_empty() && group.lane_count() > 1) {
+            // The list of parked streams has a limit.
+            if (parks.len() as u64) < row.parked {
                 counter.is_exact = false;
                 preview.dropped +=
                     if old.filter() == new.filter() { start } else { row.next + row.lag };

@@ -17,7 +17,6 @@ use super::offer::delay_left;
 use super::waiting_events::OLDEST_SEARCH_TIME;
 use crate::base::errors;
 use crate::base::limits::{GROUP_TICK, PARKED_LISTED_MAX};
-use crate::data::coordinator::TrailingField;
 
 /// Runs `command` in one bucket. If the command names a partition, that partition must belong to the bucket.
 pub(super) async fn run(
@@ -54,8 +53,8 @@ pub(super) async fn run(
             lead.confirm_leadership(service).await?;
             service.io.timeout(OLDEST_SEARCH_TIME, Box::pin(here.refresh_oldest())).await;
             let rows = partition_rows(service, &lead, group)?;
-            let waits = TrailingField(Some(here.backoff_rows()?));
-            let lanes = TrailingField(Some(here.lanes_rows()?));
+            let waits = Some(here.backoff_rows()?);
+            let lanes = Some(here.lanes_rows()?);
             return Ok(Outcome::Partitions(rows, waits, lanes));
         }
         EGroup::Parked(_) => here.parked_streams(),

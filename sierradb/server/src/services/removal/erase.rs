@@ -20,7 +20,7 @@ use super::message::{
     ErasedPage, LocatedEvent, Outcome, RemovalPosition, Step, StepError, StreamRef, StreamSummary,
     unexpected_reply,
 };
-use super::route::{bucket_of, check_support, find_stream, run_step};
+use super::route::{bucket_of, find_stream, run_step};
 use super::{RemovalService, notice, other_keys, pending_nodes};
 use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
 use crate::services::users::{Access, User};
@@ -54,7 +54,6 @@ pub(crate) async fn run(
     user: &User,
     command: &EErase,
 ) -> Result<Erased, Refusal> {
-    check_support(service, Feature::Redaction)?;
     let reason = command.reason.as_deref().unwrap_or_default();
     let audit = &audit_metadata(&user.name, reason);
     let reply = match &command.target {

@@ -22,17 +22,17 @@ use super::report::WarningTopic;
 use crate::base::limits::{
     GRACE_CHECKS, GRACE_POLL_INTERVAL, REMOVAL_INTERVAL_MIN, REMOVAL_TICK, RETENTION_LOOKUP_TIMEOUT,
 };
-use crate::data::coordinator::{GRACE_SERVICE, TrailingField};
+use crate::data::coordinator::GRACE_SERVICE;
 
-/// The `trim.grace_ms` of each peer that replied. It is `None` for peers on release 0.6.0, which do not report it.
-type PeerGraces = BTreeMap<NodeId, Option<Duration>>;
+/// The `trim.grace_ms` of each peer that replied.
+type PeerGraces = BTreeMap<NodeId, Duration>;
 
 /// The cached `trim.grace_ms` values of the other nodes, and the time at which they were fetched.
 #[derive(Default)]
 pub(super) struct PeerGraceCache(tokio::sync::Mutex<Option<(Mono, PeerGraces)>>);
 
-pub(crate) fn local_grace_reply(service: &RemovalService) -> TrailingField<Duration> {
-    TrailingField(Some(service.tuning.trim_grace()))
+pub(crate) fn local_grace_reply(service: &RemovalService) -> Option<Duration> {
+    Some(service.tuning.trim_grace())
 }
 
 /// Fetches `trim.grace_ms` from the other nodes, or returns recently cached replies. Logs values that differ from this
@@ -43,19 +43,18 @@ async fn fetch_peer_graces(service: &RemovalService) -> PeerGraces {
     if let Some((_, replies)) = last.as_ref().filter(|(at, _)| clock.now() < *at + REMOVAL_TICK) {
         return replies.clone();
     }
-    let mut peers = node.members();
-    peers.retain(|it| *it != node.id() && node.peer_supports(*it, Feature::Trim));
+    let peers = node.connected_peers();
     let ask = |peer| async move {
         let reply =
-            service.coordinator.request::<TrailingField<Duration>>(peer, GRACE_SERVICE, &());
-        let TrailingField(grace) =
-            service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()??;
+            service.coordinator.request::<Option<Duration>>(peer, GRACE_SERVICE, &());
+        let grace =
+            service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()???;
         Some((peer, grace))
     };
     let replies: PeerGraces =
         join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect();
     let own = service.tuning.trim_grace();
-    for (peer, other) in replies.iter().filter_map(|(peer, it)| Some((*peer, (*it)?))) {
+    for (&peer, &other) in &replies {
         if other != own
             && service.warnings.should_log(service, WarningTopic::Grace(peer, own, other))
         {
@@ -82,7 +81,7 @@ async fn longest_grace(leader: Leader<'_>) -> Result<Duration, StepError> {
     if heard <= voters.len() / 2 {
         return Err(StepError::Retry);
     }
-    Ok(replies.into_values().flatten().fold(service.tuning.trim_grace(), Duration::max))
+    Ok(replies.into_values().fold(service.tuning.trim_grace(), Duration::max))
 }
 
 /// Periodically compares `trim.grace_ms` with the other nodes, so that a mismatch is logged even before the first trim.

@@ -12,7 +12,6 @@ use super::expiry::DryRun;
 use super::rules::Rule;
 use super::trim::RestoreProgress;
 use crate::base::errors;
-use crate::data::coordinator::TrailingField;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
@@ -74,7 +73,7 @@ pub(super) enum Outcome {
     Reached {
         position: u64,
         is_done: bool,
-        restored: TrailingField<RestoreProgress>,
+        restored: Option<RestoreProgress>,
     },
     Mark(RemovalPosition),
     DryRun(DryRun),
@@ -120,14 +119,8 @@ pub(super) struct ErasedPage {
     /// The number of events in `event_ids` whose content is too short to be overwritten.
     pub(super) skipped: u64,
     pub(super) mark: RemovalPosition,
-    /// The ids whose tombstones this step has committed. Release 0.6.0 neither sends nor reads this field.
-    #[serde(deserialize_with = "ids_or_empty")]
+    /// The ids whose tombstones this step has committed.
     pub(super) new_ids: Vec<Uuid>,
-}
-
-/// Deserializes a trailing list of ids. Returns an empty list if it is absent, as in messages from earlier releases.
-fn ids_or_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Uuid>, D::Error> {
-    Ok(Vec::deserialize(deserializer).unwrap_or_default())
 }
 
 /// A partition id and a sequence. A bucket is searched in ascending order of these pairs.

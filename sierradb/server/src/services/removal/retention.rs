@@ -19,7 +19,7 @@ use super::expiry::{DryRun, ExpiryScan};
 use super::leader::{Leader, audit_metadata};
 use super::message::{Outcome, Step, StepError, unexpected_reply};
 use super::report::WarningTopic;
-use super::route::{check_support, run_step};
+use super::route::{run_step};
 use super::rules::{self, Rule};
 use super::throttle::{Throttle, is_disk_low};
 use super::{RemovalService, clock};
@@ -259,7 +259,6 @@ pub(crate) async fn dry_run(
     service: &RemovalService,
     rule: &RetentionRule,
 ) -> Result<RetentionEstimate, Refusal> {
-    check_support(service, Feature::Trim)?;
     let buckets = (0..service.database.bucket_count()).map(|it| dry_run_bucket(service, it, rule));
     let mut sum = RetentionEstimate::default();
     for run in try_join_all(buckets).await?.into_iter().flatten() {

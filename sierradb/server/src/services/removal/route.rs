@@ -22,12 +22,6 @@ pub(super) fn bucket_of(service: &RemovalService, partition: u16) -> u16 {
     partition % service.database.bucket_count()
 }
 
-/// Fails if a connected node runs a release without `feature`. This does not enable the feature.
-pub(super) fn check_support(service: &RemovalService, feature: Feature) -> Result<(), Refusal> {
-    let checked = service.database.node().map_or(Ok(()), |node| node.check_support(feature));
-    checked.map_err(|error| errors::enable_refusal(feature, error))
-}
-
 /// Looks up the partition, partition key and last version of the stream that `EERASE` or `ETRIM` targets.
 pub(super) async fn find_stream(
     service: &RemovalService,
@@ -104,7 +98,7 @@ async fn send(
 ) -> Result<Outcome, StepError> {
     match service.database.node().zip(to) {
         None => run_locally(service, request).await,
-        Some((node, peer)) if node.peer_supports(peer, Feature::Redaction) => {
+        Some((node, peer)) if node.connected_peers().contains(&peer) => {
             let reply =
                 service.coordinator.request(peer, coordinator::REMOVAL_SERVICE, request).await?;
             reply.ok_or(StepError::Retry)?

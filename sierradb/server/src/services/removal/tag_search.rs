@@ -25,18 +25,12 @@ use crate::base::limits::{
     ERASURE_LOOKUP_TIME, ERASURE_WAIT, REMOVAL_RETRY_PAUSE, REMOVAL_STEP_TIME,
 };
 
-/// The first cluster protocol version that supports `EERASURE FIND`.
-const MIN_PROTOCOL: u32 = 2;
-
 /// Runs `EERASURE FIND` on the node that received it.
 pub(crate) async fn run(
     service: &RemovalService,
     tag: &str,
     cursor: ErasureCursor,
 ) -> Result<TagPage, Refusal> {
-    if let Some(node) = service.database.node().and_then(|it| it.find_older_peer(MIN_PROTOCOL)) {
-        return Err(Refusal::CommandUnsupported { command: "EERASURE FIND", node });
-    }
     check_cursor(cursor, service.database.partition_count())?;
     let (mut page, mut silent) = (TagPage::default(), BTreeSet::new());
     let deadline = service.io.clock().now() + ERASURE_LOOKUP_TIME;

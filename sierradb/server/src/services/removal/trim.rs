@@ -13,13 +13,12 @@ use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
 use super::RemovalService;
 use super::leader::{CommitGuard, Leader, audit_metadata};
 use super::message::{Outcome, Step, StepError, StreamRef, parse_stream_id, unexpected_reply};
-use super::route::{bucket_of, check_support, find_stream, run_step};
+use super::route::{bucket_of, find_stream, run_step};
 use super::rules::HIDDEN_GROUP;
 use super::trim_candidates::{EventKey, StreamReader, is_unreadable};
 use crate::base::errors;
 use crate::base::knobs::{GROUP_BATCH_MAX_BYTES, SUBSCRIPTION_BATCH_EVENTS};
 use crate::base::limits::REMOVAL_STEP_TIME;
-use crate::data::coordinator::TrailingField;
 use crate::services::groups::groups_behind;
 use crate::services::users::{User, permissions};
 
@@ -29,7 +28,6 @@ pub(crate) async fn run(
     user: &User,
     command: &ETrim,
 ) -> Result<u64, Refusal> {
-    check_support(service, Feature::Trim)?;
     let (stream, found) = find_stream(service, &command.stream_id, command.partition_key).await?;
     if let TrimAction::Before(before @ 1..) = command.action {
         if before > found.last_version + 1 {
@@ -194,7 +192,7 @@ async fn restore_partition(
     while let Some(before) = end {
         let (prefix, audit) = (prefix.to_owned(), audit.clone());
         let step = Step::RestorePrefix { partition: partition.get(), prefix, before, audit };
-        let Outcome::Reached { position, is_done, restored: TrailingField(restored) } =
+        let Outcome::Reached { position, is_done, restored } =
             run_step(service, bucket_id, step).await?
         else {
             return Err(unexpected_reply());
@@ -207,7 +205,7 @@ async fn restore_partition(
 }
 
 fn progress_outcome(position: u64, is_done: bool) -> Outcome {
-    Outcome::Reached { position, is_done, restored: TrailingField(None) }
+    Outcome::Reached { position, is_done, restored: None }
 }
 
 /// Reports the first visible version of a stream that needs no change, or fails if corruption hides that version.
@@ -312,7 +310,7 @@ pub(super) async fn restore_prefix_step(
     }
     turn.restore(partition, &events, audit).await?;
     restored.events += events.len() as u64;
-    let restored = TrailingField(Some(restored));
+    let restored = Some(restored);
     Ok(Outcome::Reached { position, is_done: sequences.is_empty(), restored })
 }
 

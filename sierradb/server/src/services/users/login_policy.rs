@@ -12,7 +12,6 @@ use sierradb_io::{Io, NodeId};
 
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
-use crate::data::member::join::allows_anonymous;
 use crate::data::store::Store;
 use crate::services::users::{Users, login_record, sync_task};
 
@@ -20,9 +19,6 @@ const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a new node waits for the remaining peers' login policies if one peer is known to allow anonymous access.
 const PEER_POLICY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A peer of an older release is assumed to require a login if its client port is unreachable for this long.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const USERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -84,7 +80,7 @@ pub(crate) async fn check_access(
 }
 
 /// Waits for the peers' login policies. Returns a peer that restricts anonymous clients more than `own`, and its ACL
-/// lines, which are empty if the peer is too old to send them.
+/// lines.
 async fn find_stricter_peer(
     io: &Io,
     node: &Node,
@@ -92,22 +88,12 @@ async fn find_stricter_peer(
 ) -> Option<(NodeId, String)> {
     let (began, mut is_told) = (io.clock().now(), false);
     loop {
-        let (waited, known) = (io.clock().now().since(began), node.peer_auth());
-        let mut peers = Vec::new();
-        for (peer, access) in &known {
-            let anonymous = match access {
-                PeerAuth::NotReported { client_address } if own != AnonymousAccess::Refused => {
-                    match allows_anonymous(io, client_address).await {
-                        Some(true) => Some(AnonymousAccess::Unlimited),
-                        None if waited < PROBE_TIMEOUT => None,
-                        Some(false) | None => return Some((*peer, String::new())),
-                    }
-                }
-                PeerAuth::Reported(access) => Some(access.anonymous),
-                PeerAuth::NotReported { .. } | PeerAuth::Unknown => None,
-            };
-            peers.push((*peer, anonymous));
-        }
+        let waited = io.clock().now().since(began);
+        let anonymous = |(peer, access)| match access {
+            PeerAuth::Reported(access) => (peer, Some(access.anonymous)),
+            PeerAuth::Unknown => (peer, None),
+        };
+        let peers: Vec<_> = node.peer_auth().into_iter().map(anonymous).collect();
         match choose_action(own, &peers, waited) {
             StartupAction::Serve => return None,
             StartupAction::CopyFrom(peer) if let Some(lines) = node.users_of(peer) => {
@@ -160,12 +146,6 @@ async fn adopt_peer_policy(
             path.display()
         )));
     }
-    let copied = match lines.is_empty() {
-        true => {
-            "That node runs an older version and cannot send its users; copy its users.acl into this data directory and restart this node"
-        }
-        false => "The users were copied from that node",
-    };
     let stored = match wanted {
         AnonymousAccess::Limited => Arc::clone(users).adopt_anonymous_limits(lines).await,
         AnonymousAccess::Unlimited | AnonymousAccess::Refused => {
@@ -175,7 +155,7 @@ async fn adopt_peer_policy(
     stored.map_err(|error| refused(error.to_string()))?;
     tracing::warn!(
         target: "sierradb_server::member::access",
-        "node {peer} refuses or limits clients that have not logged in, so this new node does too. {copied}. If clients log in with auth.password, set that here and restart this node"
+        "node {peer} refuses or limits clients that have not logged in, so this new node does too. The users were copied from that node. If clients log in with auth.password, set that here and restart this node"
     );
     Ok(())
 }

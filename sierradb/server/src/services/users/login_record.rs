@@ -242,7 +242,7 @@ async fn sync(users: &Users, store: &Store) -> Result<(), Refusal> {
             AnonymousAccess::Limited => Need::Required,
             AnonymousAccess::Refused => Need::Overriding,
         }),
-        PeerAuth::NotReported { .. } | PeerAuth::Unknown => None,
+        PeerAuth::Unknown => None,
     };
     let stricter = peers.iter().find(|(_, peer)| need_of(peer) > Some(Need::Optional));
     if policy != Policy::Unset {

@@ -12,7 +12,7 @@ use crate::base::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_U
 
 mod no_op_rules;
 
-/// The subcommands that 0.7.0 lacks, except `EGROUP SKIP`, by their names in rules.
+/// The subcommands that [`User::summary`] leaves out, except `EGROUP SKIP`, by their names in rules.
 const NEW_SUBCOMMANDS: [(&str, (&str, &str)); 3] = [
     ("client|ordered", ("CLIENT", "ORDERED")),
     ("ebackup|done", ("EBACKUP", "DONE")),
@@ -421,8 +421,8 @@ impl User {
         let mut words = vec![self.name.clone(), self.passwords.len().to_string()];
         words.extend(self.flags().map(str::to_owned));
         words.extend(streams.iter().map(StreamRule::text));
-        // Nodes of 0.7.0 compare this text too, and lack `SKIP`. The categories that grant `SEEK` grant it as well, so it
-        // is mentioned only if a rule has separated the two.
+        // Nodes of the previous release compare a digest of this text, so it must not change. The categories that grant
+        // `SEEK` grant `SKIP` as well, so it is mentioned only if a rule has separated the two.
         let (seek, skip) = (("EGROUP", "SEEK"), ("EGROUP", "SKIP"));
         let commands = self.commands.iter().filter(|it| **it != skip);
         let commands = commands.filter(|it| NEW_SUBCOMMANDS.iter().all(|(_, key)| key != *it));
@@ -430,8 +430,7 @@ impl User {
         if self.commands.contains(&seek) != self.commands.contains(&skip) {
             words.push("skip-differs".to_owned());
         }
-        // No command of 0.7.0 follows the same rules as these, so each is mentioned only if a rule that names it, which
-        // 0.7.0 refuses, has changed the outcome.
+        // Each of these is mentioned only if a rule that names it has changed the outcome.
         for (name, key) in NEW_SUBCOMMANDS {
             let others = self.command_rules.iter().filter(|rule| rule.get(1..) != Some(name));
             if allowed_by(others).contains(&key) != self.commands.contains(&key) {

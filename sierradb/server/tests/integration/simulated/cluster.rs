@@ -18,8 +18,6 @@ pub(super) enum Setup {
     Replicated,
     /// Only the leader has a replica.
     OneReplica,
-    /// Like `Replicated`, but the leader announces no support for the feature flag `group-settings`.
-    OldLeader,
     /// Like `Replicated`, but each feature flag is enabled only at its first use, as after an upgrade.
     NoFlags,
 }
@@ -36,7 +34,6 @@ impl SimCluster {
     pub(super) fn run(setup: Setup, test: impl AsyncFnOnce(&Self, SimClient, SimClient)) {
         run(1, async |host| {
             let mut net = SharedNet::new(host.net());
-            net.has_old_leader = setup == Setup::OldLeader;
             let settings = format!(
                 "bucket.count = 1
                  partition.count = 2

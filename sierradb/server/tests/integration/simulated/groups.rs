@@ -110,20 +110,6 @@ fn a_partition_rests_for_a_second_after_a_failed_read_and_shows_the_error() {
 }
 
 #[test]
-fn fail_is_refused_and_keeps_the_delivery_if_the_leader_runs_an_older_release() {
-    SimCluster::run(Setup::OldLeader, async |_, _, mut worker| {
-        worker.succeed("EGROUP CREATE g FROM 0").await;
-        worker.succeed(APPEND).await;
-        let delivery = worker.succeed(READ).await.int("delivery");
-        assert_eq!(
-            error_text(&worker.call(&format!("EGROUP FAIL g 1 {delivery} * 0")).await),
-            "INVALIDARG the leader of bucket 0 runs a release without this EGROUP request; upgrade all nodes first"
-        );
-        assert_eq!(worker.call(&format!("EGROUP ACK g 1 {delivery} 1")).await, ok());
-    });
-}
-
-#[test]
 fn a_transaction_that_did_not_fit_in_a_batch_does_not_shorten_the_next_batch_by_its_delay() {
     simulate(TWO_BUCKETS, async |server, mut client| {
         client.succeed("EGROUP CREATE g FROM 0 DELAY 1000").await;

@@ -21,15 +21,13 @@ const WATERMARKS: u8 = 11;
 #[derive(Clone)]
 pub(super) struct SharedNet {
     net: MemNet,
-    /// Whether the leader announces no support for the feature flag `group-settings`.
-    pub(super) has_old_leader: bool,
     /// Whether Raft messages to the follower are dropped.
     pub(super) is_cut: Arc<AtomicBool>,
     /// The node whose links have no room for replies, and the signal that ends that.
     full: Arc<Mutex<Option<(NodeId, Shutdown)>>>,
     sent: Arc<Mutex<Vec<u8>>>,
     pub(super) messages: Arc<AtomicUsize>,
-    /// Whether the reports of the nodes are dropped, as if they ran a release that sends none.
+    /// Whether the reports of the nodes are dropped.
     pub(super) drops_reports: Arc<AtomicBool>,
     /// The index of the node whose answers to polls for new events are dropped.
     pub(super) drops_watermarks_of: Arc<Mutex<Option<usize>>>,
@@ -39,7 +37,6 @@ impl SharedNet {
     pub(super) fn new(net: MemNet) -> Self {
         Self {
             net,
-            has_old_leader: false,
             is_cut: Arc::default(),
             full: Arc::default(),
             sent: Arc::default(),
@@ -112,17 +109,9 @@ impl ClusterLink for FilteredLink {
         if self.full_until(class).is_some() {
             return Err(SendError::Full);
         }
-        let (mut body, flag) = (body.to_vec(), b"group-settings");
-        // The leader must not see support in its peers either, or it would enable the flag in a new cluster.
-        if self.net.has_old_leader
-            && (self.local() == LEADER || peer == LEADER)
-            && let Some(at) = body.windows(flag.len()).position(|it| it == flag)
-        {
-            body[at] = b'x';
-        }
         self.net.sent.lock().unwrap().extend(&body);
         self.net.messages.fetch_add(1, Ordering::Relaxed);
-        self.link.try_send(peer, class, body.into())
+        self.link.try_send(peer, class, body)
     }
 
     fn local(&self) -> NodeId {

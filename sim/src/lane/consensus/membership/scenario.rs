@@ -59,8 +59,6 @@ pub struct Scenario {
     pub(super) is_undisturbed: bool,
     /// The time at which the leader of bucket 0 appends a membership change that reaches no other node.
     pub(super) lost_change_ms: Option<u64>,
-    /// A node that greets, and is greeted, as release 0.5.0 does.
-    pub(super) old_node: Option<u32>,
 }
 
 impl Scenario {
@@ -98,7 +96,6 @@ impl Scenario {
             replace_after: if rng.chance(1, 4) { REPLACE_AFTER } else { Duration::ZERO },
             is_undisturbed: rng.chance(1, 8),
             lost_change_ms: None,
-            old_node: None,
         };
         story.add_faults(&mut rng);
         story.add_commands(&mut rng);
@@ -108,7 +105,7 @@ impl Scenario {
 
     pub(crate) fn shrink(shrinker: &mut Shrinker<'_, Self>) {
         shrinker.try_change(|it| it.failure = None);
-        shrinker.try_change(|it| (it.lost_change_ms, it.old_node) = (None, None));
+        shrinker.try_change(|it| it.lost_change_ms = None);
         // The joins stay, because the cluster may need every machine in order to settle.
         for command in shrinker.best.commands.clone().iter().rev() {
             if command.1 != OperatorCommand::Join {
@@ -160,11 +157,7 @@ impl Scenario {
     fn add_rare_case(&mut self, rng: &mut Prng) {
         let spec = &mut self.spec;
         let node = u8::try_from(rng.below(spec.nodes.into())).unwrap_or(0);
-        // Protocol 0 lacks the messages with which nodes deal with lost data.
-        let is_sound = self.failure.is_none()
-            && !spec.nemesis.iter().any(|it| matches!(it.act, Act::Rot { .. }));
         match rng.below(5) {
-            0 if is_sound => self.old_node = Some(u32::from(node) + 1),
             1 if !self.is_undisturbed => self.lost_change_ms = Some(rng.between(3_000, 8_500)),
             2 if !self.is_undisturbed => {
                 let mut scene =

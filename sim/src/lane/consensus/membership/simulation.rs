@@ -202,7 +202,6 @@ impl MembershipRun {
                     broken = self.run_operator(env, &node) => self.record_result(broken),
                     broken = futures_util::future::try_join_all(followers) => self.record_result(broken.map(drop)),
         () = self.force_lost_change(env, &node, &links) => {}
-        broken = self.use_new_requests(env, &node, &links) => self.record_result(broken),
                     () = work => {}
                 }
         drop(seen);
@@ -230,7 +229,7 @@ impl MembershipRun {
         }
         let defaults = NodeOptions::new(DIR.into(), sizes.database_options(), beginning);
         let options = NodeOptions { replace_after: self.scenario.replace_after, ..defaults };
-        Node::start(env.io.clone(), self.link(env, links), options).await
+        Node::start(env.io.clone(), Self::link(env, links), options).await
     }
 
     /// Returns how node `own` should start (alone, as one of several founders, or by joining), or `None` if it must not
