@@ -51,8 +51,7 @@ export class Group<E extends AnyEvent = AnyEvent> {
       return group;
     } catch (error) {
       if (error instanceof Invalid && error.message.includes("exists with other arguments")) {
-        // Servers before 0.8.0 do not say what differs.
-        const isWidened = !/differs in (?!.*\b(NAME|OR)\b)/.test(error.message) &&
+        const isWidened = /differs in .*\b(NAME|OR)\b/.test(error.message) &&
           alternatives(client.types, options).some(({ type }) => type.some((each) => client.types.family(each).length > 1));
         const hint = isWidened
           ? `With \`upgrades\`, a filter has both the old and the new types. To widen the existing one, ${WIDEN}`

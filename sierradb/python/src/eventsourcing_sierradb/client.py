@@ -167,9 +167,11 @@ class SierraDBClient:
         address = getattr(connection, "path", None) or f"{connection.host}:{connection.port}"
         connection.send_command("HELLO")
         hello = as_map(connection.read_response())
-        if b"database_id" not in hello:
+        version = tuple(map(int, re.findall(rb"\d+", hello.get(b"version", b""))))
+        if b"database_id" not in hello or version < (0, 8):
             raise _OtherDatabaseError(
-                f"the server at {address} is not SierraDB 0.6.0 or later: check SIERRADB_URL"
+                f"the server at {address} is not SierraDB 0.8.0 or later: "
+                "check SIERRADB_URL, or upgrade the server"
             )
         found = UUID(hello[b"database_id"].decode())
         with self._lock:

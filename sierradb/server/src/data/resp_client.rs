@@ -20,6 +20,9 @@ use crate::data::resp_client::args::ServerArgs;
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The major and minor version of the previous release. Older servers are refused.
+const SERVER_VERSION_MIN: [u32; 2] = [0, 8];
+
 /// The maximum number of requests that `request_all` pipelines at once.
 const PIPELINE_DEPTH: u64 = 1_000;
 
@@ -39,6 +42,10 @@ pub(crate) enum RespError {
     PasswordWrong { address: String },
     #[error("failed to set up TLS with {address}: {cause}")]
     Tls { address: String, cause: String },
+    #[error(
+        "{address} runs SierraDB {version}, but this version works only with 0.8.0 or later: use the binary of that server, or upgrade it through each release in turn"
+    )]
+    OldServer { address: String, version: String },
     #[error("{code} {text}")]
     Refused { code: ErrorCode, text: String },
 }
@@ -52,7 +59,7 @@ impl RespError {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
-            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } => false,
+            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } | Self::OldServer { .. } => false,
             Self::Refused { code: ErrorCode::Err, text } => text == "max number of clients reached",
             Self::Refused { code, .. } => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)
@@ -137,10 +144,13 @@ impl RespClient {
             }
             error => error,
         })?;
-        peer.partitions = match HelloReply::read(&hello) {
-            Ok(hello) => hello.num_partitions,
-            Err(_) => return Err(peer.connection_error("the server is not SierraDB")),
+        let Ok(hello) = HelloReply::read(&hello) else {
+            return Err(peer.connection_error("the server is not SierraDB"));
         };
+        if hello.version.split('.').map_while(|it| it.parse::<u32>().ok()).lt(SERVER_VERSION_MIN) {
+            return Err(RespError::OldServer { address: peer.address, version: hello.version });
+        }
+        peer.partitions = hello.num_partitions;
         Ok(peer)
     }
 

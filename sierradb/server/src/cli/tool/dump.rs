@@ -1,7 +1,7 @@
 //! `sierradb dump`: exports the events of a running server as JSON, one event per line.
 //!
 //! The server applies the name, prefix and tag filters, so that it can use its indexes. If it refuses a filtered read,
-//! for example because it is an older release or has found corruption, `dump` fetches that page unfiltered and filters
+//! for example because it has found corruption, `dump` fetches that page unfiltered and filters
 //! it locally.
 //!
 //! `exact` adds the lines for trimmed streams, and `predecessor` links a continued dump to the previous one.

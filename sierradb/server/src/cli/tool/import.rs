@@ -22,7 +22,7 @@
 //! - Consecutive events with the same transaction id and partition key are one atomic append. A transaction that an input
 //!   error cuts short is not sent.
 //! - A partition key in the file is kept, unless `--rekey` converts it.
-//! - Only transactions that need `EWRITE` use it, so other events can be imported into an older server.
+//! - Only transactions that need `EWRITE` use it, so other events need no permission for it.
 //! - An import removes no content: it trims only its placeholders and the file's events before them, and erases only events that are stored empty.
 
 mod batcher;

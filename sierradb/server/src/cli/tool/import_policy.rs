@@ -341,7 +341,7 @@ pub(super) fn explain_gap(version: u64, next: u64, is_dumped: bool) -> String {
     }
 }
 
-/// Builds the request for `append`. It uses `EWRITE` only if necessary, because older servers lack that command.
+/// Builds the request for `append`. It uses `EWRITE` only if necessary, because the user may lack permission for it.
 /// `events` are the events of `append`, with their expected versions.
 pub(super) fn build_request(
     append: &Append,

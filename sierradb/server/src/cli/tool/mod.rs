@@ -10,7 +10,7 @@
 //!
 //! - These subcommands never send the password of the local configuration file to a server that is given with `--server`.
 //! - Every connection attempt and every reply has a timeout. A tool that retries gives up after 30 s without progress.
-//! - The server may run an older release, so a tool must tolerate missing reply fields and unknown commands.
+//! - The server may run the previous release. An older one is refused at the login.
 
 mod args;
 mod backup;

@@ -109,11 +109,6 @@ fn health_from_info(info: &str) -> Health {
     let cause = value("append_refusing_cause").unwrap_or("the server gives no reason");
     let is_stuck = number("stuck_replicas").is_some_and(|count| count > 0);
     match (number("append_refusing_buckets"), number("buckets")) {
-        // Release 0.4.0 does not report `append_refusing_buckets`.
-        (None, _) => Health::Limited(
-            "the server responds, but its version does not report whether it accepts appends"
-                .to_owned(),
-        ),
         (Some(refusing), all) if is_stuck && Some(refusing) != all => {
             Health::Bad(crate::base::messages::STUCK_REPLICA.to_owned())
         }
@@ -148,8 +143,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ping_warns_if_info_lacks_the_append_status() {
-        assert!(matches!(health_from_info("buckets:4\r\n"), Health::Limited(_)));
+    fn ping_fails_if_info_lacks_the_append_status() {
+        assert!(matches!(health_from_info("buckets:4\r\n"), Health::Bad(_)));
         assert_eq!(health_from_info("append_refusing_buckets:0\r\nbuckets:4\r\n"), Health::Good);
     }
 }

@@ -7,8 +7,8 @@ use crate::base::messages;
 /// Checks that `node` can be stopped safely, and returns its name for messages. Call `ClusterView::fetch_voter_status` first.
 ///
 /// # Errors
-/// Fails if stopping the node could leave a bucket without a caught-up majority that has disk space, if that cannot be
-/// determined, or if the node lacks the space to start again.
+/// Fails if stopping the node could leave a bucket without a caught-up majority that has disk space, or if
+/// the node lacks the space to start again.
 pub(super) fn check_node(view: &ClusterView, node: u64) -> Result<String, ToolError> {
     let Some(member) = view.node(node) else {
         return Err(ToolError::NoSuchNode { node, flags: view.flags.clone() });
@@ -51,34 +51,26 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
         ));
     }
     let is_missing = |it: &Voter| {
-        !view.is_up(it.node) || it.is_caught_up == Some(false) || view.is_disk_full(it.node)
+        !view.is_up(it.node) || !it.is_caught_up || view.is_disk_full(it.node)
     };
-    let mut unknown = None;
     for bucket in view.buckets.iter().filter(|bucket| nodes.iter().any(|it| bucket.has_voter(*it)))
     {
         let others = |is_it: &dyn Fn(&Voter) -> bool| -> Vec<u64> {
             let voters = bucket.voters.iter().filter(|it| !nodes.contains(&it.node) && is_it(it));
             voters.map(|it| it.node).collect()
         };
-        let (missing, unchecked) =
-            (others(&is_missing), others(&|it| !is_missing(it) && it.is_caught_up.is_none()));
+        let missing = others(&is_missing);
         let (voters, left) = (bucket.voters.len(), others(&|it| !is_missing(it)).len());
         if 2 * left <= voters {
             return needed(explain_quorum_loss(view, bucket, &missing));
         }
-        if 2 * (left - unchecked.len()) <= voters {
-            unknown = Some(ToolError::Unchecked {
-                subject: subject.clone(),
-                voters: messages::nodes_with_verb(&unchecked),
-            });
-        }
     }
-    if let Some(node) = nodes.iter().find(|it| view.is_disk_full(**it) && unknown.is_none()) {
+    if let Some(node) = nodes.iter().find(|it| view.is_disk_full(**it)) {
         return needed(format!(
             "the other nodes have a majority, but the disk of node {node} is nearly full, so it may not start again until it has space"
         ));
     }
-    unknown.map_or(Ok(subject), Err)
+    Ok(subject)
 }
 
 /// `missing` lists the bucket's other voters that are down, lagging or out of space.

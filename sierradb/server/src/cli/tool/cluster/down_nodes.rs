@@ -26,7 +26,7 @@ pub(super) fn explain_blocked_drain(view: &ClusterView, node: u64) -> Option<Str
 pub(super) fn explain_stalled_moves(view: &ClusterView) -> Option<String> {
     let (_, mut down) = up_and_down_nodes(view);
     // `Member::down_reason` has the advice for a node that is waiting to be replaced.
-    down.retain(|id| view.node(*id).is_some_and(|it| it.is_waiting != Some(true)));
+    down.retain(|id| view.node(*id).is_some_and(|it| !it.is_waiting));
     let is_stalled = view.moves.iter().any(|it| {
         ["waiting", "copying"].contains(&it.step.as_str())
             && it.node.is_some_and(|node| down.contains(&node))

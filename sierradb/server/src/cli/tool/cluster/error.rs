@@ -43,8 +43,4 @@ pub(super) enum ToolError {
     Unavailable(Vec<String>),
     #[error("{subject} cannot be stopped safely: {reason}")]
     Unsafe { subject: String, reason: String },
-    #[error(
-        "cannot tell whether {subject} can be stopped safely: an earlier version does not report whether {voters} caught up. Connect to an upgraded node with --server, or compare `commit` in ECLUSTER PARTITIONS on each node"
-    )]
-    Unchecked { subject: String, voters: String },
 }

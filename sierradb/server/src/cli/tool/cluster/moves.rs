@@ -68,7 +68,7 @@ impl fmt::Display for ReplicaMove {
             Some(copy) => write!(f, " ({copy})"),
             None => write!(
                 f,
-                " ({} entries left; an earlier version does not report bytes)",
+                " ({} entries left)",
                 HumanCount(self.entries_left)
             ),
         }

@@ -13,13 +13,13 @@ fn healthy(buckets: &[&[u64]]) -> ClusterView {
         id,
         status: "up".to_owned(),
         state: "active".to_owned(),
-        is_waiting: Some(false),
+        is_waiting: false,
         ..Member::default()
     };
     let bucket = |(id, voters): (u64, &&[u64])| Bucket {
         id,
         leader: Some(voters[0]),
-        voters: voters.iter().map(|it| Voter { node: *it, is_caught_up: Some(true) }).collect(),
+        voters: voters.iter().map(|it| Voter { node: *it, is_caught_up: true }).collect(),
         ..Bucket::default()
     };
     let buckets = (0..).zip(buckets).map(bucket).collect();
@@ -38,14 +38,12 @@ fn refusal(view: &ClusterView, node: u64) -> String {
 #[test]
 fn a_node_can_stop_only_if_its_own_buckets_keep_a_caught_up_majority() {
     let mut view = healthy(&[&[0, 1, 2], &[2, 3, 4]]);
-    view.buckets[1].voters[2].is_caught_up = Some(false);
+    view.buckets[1].voters[2].is_caught_up = false;
     assert!([0, 1, 4].iter().all(|node| can_stop::check_node(&view, *node).is_ok()));
     assert!(
         refusal(&view, 2)
             .ends_with("bucket 1 would have no majority, because node 4 is not caught up")
     );
-    view.buckets[1].voters[2].is_caught_up = None;
-    assert!(refusal(&view, 2).starts_with("cannot tell"));
     view.nodes[4].status = "down".to_owned();
     assert!(refusal(&view, 3).ends_with("node 4 is down"));
     view.moves.push(moving("promoting", 0));
@@ -67,7 +65,7 @@ fn a_bucket_without_a_majority_is_down_even_if_a_leader_is_reported() {
 #[test]
 fn wait_reports_unconnected_joining_nodes_and_lagging_voters() {
     let mut view = healthy(&[&[0, 1, 2]]);
-    view.buckets[0].voters[1].is_caught_up = Some(false);
+    view.buckets[0].voters[1].is_caught_up = false;
     (view.nodes[3].status, view.nodes[3].state) = ("down".to_owned(), "joining".to_owned());
     (view.nodes[4].status, view.nodes[4].state) = ("down".to_owned(), "draining".to_owned());
     let lines = Goal::Settled.obstacles(&view).unwrap().lines();

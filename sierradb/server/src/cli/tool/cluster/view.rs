@@ -39,8 +39,8 @@ pub(super) struct Member {
     pub(super) reason: String,
     pub(super) holds: u64,
     pub(super) leads: u64,
-    /// Whether a node with an empty data directory is waiting to replace this one. Older servers do not report it.
-    pub(super) is_waiting: Option<bool>,
+    /// Whether a node with an empty data directory is waiting to replace this one.
+    pub(super) is_waiting: bool,
     /// The access that this node gives clients without a login; empty if unknown.
     pub(super) anonymous: String,
     /// A digest of the node's users, equal on nodes that have the same users.
@@ -55,9 +55,6 @@ pub(super) struct Member {
     pub(super) configured_zone: Option<String>,
 }
 
-/// Such a node needs a leader for its repair, and does not report that to the others.
-const OLD_NODE_ADVICE: &str = "Upgrade any node of 0.7.0 or older that logs corruption";
-
 /// A bucket, with the fields of `ECLUSTER PARTITIONS`.
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
@@ -71,9 +68,8 @@ pub(super) struct Bucket {
 #[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: u64,
-    /// Whether this voter has all committed entries. `None` until [`ClusterView::fetch_voter_status`] has run, or if the server does
-    /// not know.
-    pub(super) is_caught_up: Option<bool>,
+    /// Whether this voter has all committed entries. False until [`ClusterView::fetch_voter_status`] has run.
+    pub(super) is_caught_up: bool,
 }
 
 fn decode_replicas<'a>(bucket: &'a Value, name: &str) -> impl Iterator<Item = (u64, &'a Value)> {
@@ -116,10 +112,7 @@ impl ClusterView {
         for (bucket, reply) in self.buckets.iter_mut().zip(peer.request_all(&queries).await?) {
             let checked = items(&reply).iter().flat_map(|it| decode_replicas(it, "replicas"));
             let voter = |(node, replica)| {
-                // Older servers do not report `await_read_index`, so derive it from `match`, the replica's last log index.
-                // They report `match` only for buckets that they lead.
-                let has_commit = number(replica, "match").map(|matched| matched >= bucket.commit);
-                Voter { node, is_caught_up: boolean(replica, "caught_up").or(has_commit) }
+                Voter { node, is_caught_up: boolean(replica, "caught_up") == Some(true) }
             };
             bucket.voters = checked.map(voter).collect();
         }
@@ -157,8 +150,8 @@ impl ClusterView {
         2 * self.down_voters(bucket).len() < bucket.voters.len()
     }
 
-    /// Returns whether a bucket accepts appends. A reported leader is not enough, because older servers keep reporting
-    /// a leader that is down or has lost its majority.
+    /// Returns whether a bucket accepts appends. A reported leader is not enough, because it may have just gone down
+    /// or lost its majority.
     pub(super) fn is_available(&self, bucket: &Bucket) -> bool {
         self.has_majority(bucket) && bucket.leader.is_some_and(|leader| self.is_up(leader))
     }
@@ -209,7 +202,7 @@ impl ClusterView {
             if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
         let causes = [
             (messages::no_majority_message(&Vec::from_iter(down)) + &names, lost),
-            (format!("no leader: {}. {OLD_NODE_ADVICE}", messages::NO_ELECTED_LEADER), leaderless),
+            (format!("no leader: {}", messages::NO_ELECTED_LEADER), leaderless),
         ];
         let outage = |(cause, buckets): (String, Vec<&Bucket>)| {
             let ids: Vec<u64> = buckets.iter().map(|bucket| bucket.id).collect();
@@ -235,7 +228,7 @@ impl Member {
             reason,
             holds,
             leads,
-            is_waiting: boolean(node, "waiting"),
+            is_waiting: boolean(node, "waiting") == Some(true),
             anonymous: text(node, "anonymous"),
             users_digest: number(node, "users_digest"),
             stuck: numbers(node, "stuck"),
@@ -262,11 +255,8 @@ impl Member {
         let replace = format!("run `sierradb cluster replace {argument}{flags}`");
         Some(match self.status.as_str() {
             "up" => return None,
-            _ if self.is_waiting == Some(true) => format!(
+            _ if self.is_waiting => format!(
                 "{label} was started with an empty data directory: mount its disk, or if the data is lost, {replace}"
-            ),
-            _ if self.is_waiting.is_none() && reason == "INCARNATION_CHANGED" => format!(
-                "{label} was started with a different data directory: mount its disk, or if the data is lost and the new directory is empty, {replace}"
             ),
             "refused" => format!(
                 "{label} is refused ({reason}): see the log of the node that this command connected to"
@@ -292,7 +282,7 @@ impl Member {
 
 impl Bucket {
     fn from_reply(bucket: &Value) -> Self {
-        let voter = |(node, _)| Voter { node, is_caught_up: None };
+        let voter = |(node, _)| Voter { node, is_caught_up: false };
         Self {
             id: number(bucket, "bucket").unwrap_or(0),
             leader: number(bucket, "leader"),

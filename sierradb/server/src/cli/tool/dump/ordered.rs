@@ -32,15 +32,11 @@ impl Dumper<'_, '_> {
         }
         let mut read = self.ordered_command(self.selector.clone());
         read.with_position = true;
-        let mut reply = self.request_page(&read).await;
-        if self.filter.after.is_none() && is_unsupported(&reply) {
-            // The server is too old for positions, or the user may not run `EALL`, which one partition does not need.
+        let reply = self.request_page(&read).await;
+        // One partition is in order without `EALL`.
+        if self.filter.after.is_none() && parts.len() <= 1 && is_forbidden(&reply) {
             self.remarks.push(warnings::NO_POSITION_WARNING.to_owned());
-            if parts.len() <= 1 {
-                return self.read_sources(parts).await;
-            }
-            read.with_position = false;
-            reply = self.request_page(&read).await;
+            return self.read_sources(parts).await;
         }
         let printed = match reply {
             Ok(reply) => self.print_pages(parts, read, reply).await,
@@ -78,7 +74,7 @@ impl Dumper<'_, '_> {
                 ends.insert(id, part.last + 1);
             }
         }
-        self.last_position = read.with_position.then(|| self.start().unwrap_or(BEFORE_ALL));
+        self.last_position = Some(self.start().unwrap_or(BEFORE_ALL));
         let max_late = self.io.knob(site!("dump.late_events"), MAX_LATE_EVENTS, 2);
         let mut late = Vec::<Event>::new();
         let (mut has_skipped, mut has_gap) = (false, false);
@@ -132,7 +128,7 @@ impl Dumper<'_, '_> {
         let mut read = self.ordered_command(Selector::new().prefix(format!("{NOTICE_NAME}.")));
         loop {
             let reply = self.request_page(&read).await;
-            if is_unsupported(&reply) {
+            if is_forbidden(&reply) {
                 return Ok(true);
             }
             let page = EventPage::read(&reply?)?;
@@ -175,8 +171,6 @@ impl Dumper<'_, '_> {
     }
 }
 
-/// Returns whether the server does not know the request, or does not permit it.
-fn is_unsupported(reply: &Result<Value, RespError>) -> bool {
-    use ErrorCode::{InvalidArg, NoPerm};
-    matches!(reply, Err(RespError::Refused { code: ErrorCode::Err | InvalidArg | NoPerm, .. }))
+fn is_forbidden(reply: &Result<Value, RespError>) -> bool {
+    matches!(reply, Err(RespError::Refused { code: ErrorCode::NoPerm, .. }))
 }

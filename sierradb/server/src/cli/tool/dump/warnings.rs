@@ -10,7 +10,7 @@ use crate::data::resp_client::fields::items;
 use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) const NO_POSITION_WARNING: &str = "\
-warning: this dump has no last position for --after. That needs permission for EALL, and a server of 0.7.0 or later.";
+warning: this dump has no last position for --after. That needs permission for EALL.";
 
 pub(super) const UNTIL_NOTE: &str = "\
 note: this dump has no last position for --after, because --until has left out events before its last one. Their timestamps are \

@@ -46,8 +46,6 @@ enum GroupToolError {
         "nothing was skipped, because that event is done or does not pass the filter: `sierradb group info` and `sierradb group parked` show the waiting events"
     )]
     NotWaiting,
-    #[error("the server does not know this request: upgrade it to 0.8.0 or later")]
-    OldServer,
 }
 
 /// Runs a `group` subcommand. Returns the exit code: 0 on success, 3 on failure.
@@ -149,9 +147,9 @@ async fn run_seek(peer: &mut RespClient, args: SeekArgs) -> Result<(), GroupTool
     (seek.lanes, seek.is_dry_run) = (args.lanes, true);
     let preview = match send_change(peer, EGroup::Seek(seek.clone()), GroupToolError::Peer).await {
         Ok(reply) => Ok(SeekPreview::read(&reply)?),
-        // A seek can succeed without a preview, which needs a newer server and the leaders of all buckets.
+        // A seek can succeed without a preview, which needs the leaders of all buckets.
         Err(
-            error @ (GroupToolError::OldServer | GroupToolError::Peer(RespError::Refused { .. })),
+            error @ GroupToolError::Peer(RespError::Refused { .. })
         ) if !args.dry_run => Err(error),
         Err(error) => return Err(error),
     };
@@ -232,14 +230,6 @@ async fn send_change(
 ) -> Result<Value, GroupToolError> {
     use ErrorCode::{InvalidArg, NoPerm, NotFound};
     send_request(peer, command).await.map_err(|error| match error {
-        // This tool sends only valid syntax.
-        RespError::Refused { text, .. }
-            if ["unknown option", "unknown subcommand", "invalid FROM"]
-                .iter()
-                .any(|it| text.starts_with(it)) =>
-        {
-            GroupToolError::OldServer
-        }
         RespError::Refused { code: InvalidArg | NoPerm | NotFound, .. } => error.into(),
         error => unconfirmed(error),
     })

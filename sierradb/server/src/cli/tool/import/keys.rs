@@ -80,12 +80,10 @@ impl KeyPolicy {
     }
 }
 
-/// Parses the key rule name from `INFO`. A missing name means `WholeName`, because older servers report no rule and
-/// derive partition keys from the whole stream id.
+/// Parses the key rule name from `INFO`.
 fn parse_key_rule(name: Option<&str>) -> Result<KeyRule, String> {
-    name.map_or(Ok(KeyRule::WholeName), |name| {
-        KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))
-    })
+    let name = name.ok_or("the server reports no key rule")?;
+    KeyRule::named(name).ok_or_else(|| format!("this version does not support '{name}'"))
 }
 
 fn depends_on_rule(stream: &StreamId) -> bool {
