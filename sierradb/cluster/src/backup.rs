@@ -72,8 +72,7 @@ impl Backups {
     }
 
     fn supports_backups(&self, node: NodeId) -> bool {
-        node != self.cx.id
-            && self.peers.node_views().get(&node).is_some_and(|it| it.is_up)
+        node != self.cx.id && self.peers.node_views().get(&node).is_some_and(|it| it.is_up)
     }
 
     /// Counts the committed events of each bucket once. Every count is linearizable, but together they are no snapshot.

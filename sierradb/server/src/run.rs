@@ -35,6 +35,7 @@ use crate::base::process_usage;
 use crate::base::runtime_settings::RuntimeSettings;
 use crate::base::slow_log::SlowLog;
 use crate::base::start_error::{StartError, resolve_address};
+use crate::data::capabilities;
 use crate::data::client_port::ClientPort;
 use crate::data::compression;
 use crate::data::coordinator::Coordinator;
@@ -263,6 +264,12 @@ impl Server {
         }
         if let Some(node) = shared.database.node().cloned() {
             node.set_coordinator(Arc::<Shared>::downgrade(&shared));
+            let (owner, member) = (Arc::clone(&shared), node.clone());
+            let body = async move {
+                let enable = capabilities::enable_in_cluster(&owner.io, &member);
+                owner.stopping.run_until_cancelled(enable).await.unwrap_or_default();
+            };
+            shared.io.spawner().spawn(TaskName { role: "capabilities", key: 0 }, Box::pin(body));
             let owner = Arc::clone(&shared);
             let body = async move {
                 let Shared { io, config, users, .. } = &*owner;

@@ -132,7 +132,7 @@ pub fn manifest_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags
 }
 
 /// Checks that each member's manifest requires every feature flag that the stored internal log records depend on, and
-/// only flags that a request could have enabled.
+/// only the choices that a request or a setting could have made.
 ///
 /// A node that has joined learns the flags from its first handshake. So unless `is_settled` is true, such a node may
 /// lack the flags until it hosts a replica.
@@ -143,50 +143,17 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
     let (fleet, world) = (&ctx.fleet, &ctx.world);
     world.read_disks()?;
     let needed = needed_flags(world.disk_log.borrow().notes().iter());
-    let sends_ordered = |role: &Role| {
-        matches!(
-            role,
-            Role::Commands(_)
-                | Role::Users(_)
-                | Role::Order(_)
-                | Role::Dump(_)
-                | Role::Find(_)
-                | Role::Groups(_)
-                | Role::Forget(_)
-        ) || matches!(role, Role::Backup(script) if script.iter().any(|it| it.step.is_follow()))
-    };
     for machine in fleet.with_status(MemberStatus::Member).into_iter().map(|it| fleet.machine(it)) {
         let (name, required) = (&machine.name, manifest_flags(&machine.host, DIR));
-        let may_have_flags =
-            machine.launch.get() != StartMode::Single && fleet.spec.roles.iter().any(sends_ordered);
         let may_share = may_share_users(&fleet.spec, machine);
-        // A restore that finds later users leaves `users.new`, so its cluster begins like a new one.
-        let may_have_restored_users = ctx.era() > 0 && may_share;
         let is_needed = |flag: &String| match flag.as_str() {
             "single-key" => fleet.spec.has_single_key(),
             "brace-keys" => fleet.spec.has_brace_keys(),
-            "order" | "groups" | "group-settings" | "redaction" | "trim"
-                if is_new_cluster(&fleet.spec, machine) || may_have_restored_users =>
-            {
-                true
-            }
-            "groups" | "group-settings" => fleet.spec.has_groups(),
+            "notes" | "order" | "groups" | "group-settings" | "redaction" | "trim" => true,
             "users" => may_share,
             "compression" => fleet.spec.has_compression(),
             "zones" => fleet.spec.has_zones(),
-            "redaction" | "trim" => fleet.spec.has_removals(),
-            "notes" => {
-                may_have_flags
-                    || may_share
-                    || fleet.spec.settings.login.is_some()
-                    || fleet.spec.has_zones()
-                    || fleet.spec.has_compression()
-                    || fleet.spec.has_removals()
-                    || fleet.spec.has_brace_keys()
-                    || fleet.spec.has_single_key()
-                    || fleet.spec.has_groups()
-            }
-            _ => may_have_flags,
+            _ => false,
         };
         require(required.iter().all(is_needed), "notes", "needless-flag", || {
             format!("the manifest of {name} requires {required:?}, which nothing has used")
@@ -206,7 +173,7 @@ fn may_share_users(spec: &RunSpec, machine: &Machine) -> bool {
     is_new_cluster(spec, machine) || spec.has_shared_users() || (sends_share && !spec.has_users())
 }
 
-/// Returns whether the machine belongs to a new cluster, which enables feature flags at its first start.
+/// Returns whether the machine belongs to a new cluster, which shares its users from its first start.
 fn is_new_cluster(spec: &RunSpec, machine: &Machine) -> bool {
     spec.settings.is_new_database && machine.launch.get() != StartMode::Single
 }

@@ -524,7 +524,7 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
-    use sierradb::{Condition, PartitionId, ReadError, Selector};
+    use sierradb::{PartitionId, ReadError};
 
     use super::*;
     use crate::append::batch::tests::transaction;

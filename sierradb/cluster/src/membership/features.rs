@@ -1,8 +1,11 @@
 //! Enables a [`Feature`] on all nodes before any of them stores data that needs it.
 //!
-//! The first use of a feature checks that every node in the node table is up and supports it. Each node then adds the
-//! feature to its manifest and confirms. Last, a note (internal log record) in bucket 0 records that all nodes have the
-//! feature, so that later uses work while a node is down.
+//! Enabling a feature checks that every node in the node table is up and supports it. Each node then adds the feature to
+//! its manifest and confirms. Last, a note (internal log record) in bucket 0 records that all nodes have the feature, so
+//! that it can be used while a node is down.
+//!
+//! The [capabilities](Feature::capabilities) are enabled together, in a step that every server tries from its start
+//! until it succeeds. It cannot succeed before the last node knows them, so a node can be downgraded until then.
 //!
 //! A node's greeting lists the features that it supports and the features that it has enabled. The receiver enables a
 //! trusted peer's enabled features before it accepts anything else from that peer. This is how joining nodes learn of
@@ -69,14 +72,44 @@ impl FeatureFlags {
         Arc::new(Self { cx, peers, appends, reads, agreed_features: Mutex::default() })
     }
 
+    /// Enables every capability, or those before the first one that a node lacks.
+    pub(crate) async fn enable_capabilities(&self, mode: ReadMode) -> Result<(), EnableError> {
+        for feature in Feature::capabilities() {
+            self.enable(mode, feature).await?;
+        }
+        Ok(())
+    }
+
+    /// Succeeds if all nodes have enabled `capability`. If that is not known yet, first tries to finish the step that
+    /// enables it, so that a request does not depend on the timing of the server's next attempt.
+    pub(crate) async fn require(
+        &self,
+        mode: ReadMode,
+        capability: Feature,
+    ) -> Result<(), EnableError> {
+        if self.is_agreed(capability) {
+            return Ok(());
+        }
+        let step = Box::pin(self.enable_capabilities(mode)).await;
+        if self.is_agreed(capability) { Ok(()) } else { step }
+    }
+
+    fn is_agreed(&self, feature: Feature) -> bool {
+        lock(&self.agreed_features).contains(feature)
+    }
+
+    fn record_agreed(&self, features: Features) {
+        let mut agreed = lock(&self.agreed_features);
+        *agreed = agreed.union(features);
+    }
+
     pub(crate) async fn enable(&self, mode: ReadMode, feature: Feature) -> Result<(), EnableError> {
         for _ in 0..ENABLE_ATTEMPTS {
-            if lock(&self.agreed_features).contains(feature) {
+            if self.is_agreed(feature) {
                 return Ok(());
             }
             if self.try_enable(mode, feature).await? {
-                let mut agreed = lock(&self.agreed_features);
-                *agreed = agreed.union(feature.into());
+                self.record_agreed(feature.into());
                 return Ok(());
             }
         }
@@ -86,8 +119,7 @@ impl FeatureFlags {
     /// Returns true if all nodes are known to have enabled `feature`. The local flag alone does not prove that, because an
     /// attempt to enable it may have failed halfway.
     pub(crate) async fn is_enabled(&self, mode: ReadMode, feature: Feature) -> bool {
-        let is_agreed = lock(&self.agreed_features).contains(feature);
-        is_agreed
+        self.is_agreed(feature)
             || (self.cx.database.features().contains(feature)
                 && self.missing_record(mode, feature).await == Ok(None))
     }
@@ -108,7 +140,8 @@ impl FeatureFlags {
         let (stream, all) = (NoteStream::Features.id(), ReadRange::from(0, usize::MAX));
         let notes = self.reads.read_stream(mode, hidden, &stream, all).await;
         let notes = notes.map_err(|_| EnableError::Unavailable)?.events;
-        if note::enabled_by(&notes).is_ok_and(|enabled| enabled.contains(feature)) {
+        self.record_agreed(note::enabled_by(&notes).unwrap_or_default());
+        if self.is_agreed(feature) {
             return Ok(None);
         }
         let last = notes.last().map(|it| ExpectedVersion::Exact(it.stream_version));

@@ -94,8 +94,7 @@ impl Reconciler {
         let reports = self.peers.report_cache.fresh_reports(now);
         let nodes = layout.table.rows.iter().map(|row| row.node());
         let reachable = nodes.filter(|node| reports.get(*node).is_some()).collect();
-        let look =
-            PassInput { now, reports, reachable, layout };
+        let look = PassInput { now, reports, reachable, layout };
         let mut before = std::mem::take(&mut self.leads);
         let (mut replicas, mut log_bytes) = (Vec::new(), BTreeMap::new());
         let mut corrupt = Vec::new();

@@ -23,7 +23,7 @@ pub(crate) use auth_settings::SecretUsers;
 pub use auth_settings::{AnonymousAccess, AuthSource, AuthSummary, PeerAuth, UsersVersion};
 pub(crate) use filter::{WireSearch, conditions_bytes};
 pub(crate) use greeting::{
-    Greeting, NODE_ID_TAKEN, NameTrailer, PROTOCOL, RELEASE_TOO_OLD, log_old_release, 
+    Greeting, NODE_ID_TAKEN, NameTrailer, PROTOCOL, RELEASE_TOO_OLD, log_old_release,
     reachable_client_address, with_link_host,
 };
 pub(crate) use read::{ReadReply, ReadRequest, WireRange};

@@ -12,27 +12,63 @@ use crate::base::Reserved;
 pub(crate) enum ReadRequest {
     Reserved(Reserved),
     /// Reads a range of versions.
-    Stream { partition: u16, stream_id: Bytes, range: WireRange },
+    Stream {
+        partition: u16,
+        stream_id: Bytes,
+        range: WireRange,
+    },
     /// Reads a range of sequences.
-    Partition { partition: u16, range: WireRange },
+    Partition {
+        partition: u16,
+        range: WireRange,
+    },
     /// Asks for the last version of a stream.
-    Version { partition: u16, stream_id: Bytes },
+    Version {
+        partition: u16,
+        stream_id: Bytes,
+    },
     /// Asks for the last sequence of a partition.
-    Sequence { partition: u16 },
+    Sequence {
+        partition: u16,
+    },
     /// Looks up an event by id in the receiving node's replica of `bucket_id`.
-    EventIn { bucket_id: u16, event_id: Uuid },
+    EventIn {
+        bucket_id: u16,
+        event_id: Uuid,
+    },
     /// Like `Partition`, but also returns each event's append time. Requires the feature `order`.
-    Timed { partition: u16, range: WireRange },
+    Timed {
+        partition: u16,
+        range: WireRange,
+    },
     /// A filtered read of a partition.
-    Search { partition: u16, search: WireSearch, range: WireRange },
+    Search {
+        partition: u16,
+        search: WireSearch,
+        range: WireRange,
+    },
     /// Reads a stream, or the whole partition if `stream_id` is `None`, including trimmed events.
-    WithTrimmed { partition: u16, stream_id: Option<Bytes>, range: WireRange },
+    WithTrimmed {
+        partition: u16,
+        stream_id: Option<Bytes>,
+        range: WireRange,
+    },
     /// Asks for the positions of all events with this id, including trimmed events.
-    Places { bucket_id: u16, event_id: Uuid },
+    Places {
+        bucket_id: u16,
+        event_id: Uuid,
+    },
     /// Like `EventIn`, but a miss is reported at once, and proves nothing.
-    LikelyEvent { bucket_id: u16, event_id: Uuid },
+    LikelyEvent {
+        bucket_id: u16,
+        event_id: Uuid,
+    },
     /// Like `Search`, but includes trimmed events.
-    SearchWithTrimmed { partition: u16, search: WireSearch, range: WireRange },
+    SearchWithTrimmed {
+        partition: u16,
+        search: WireSearch,
+        range: WireRange,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

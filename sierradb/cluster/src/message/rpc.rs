@@ -120,7 +120,7 @@ pub(crate) enum Rpc {
     Close { bucket_id: u16, time_ns: u64 },
     /// The reply to `Close`: the fields of a `ClosedBucket`, or `None` if the request failed.
     Closed(Option<(u64, Vec<u64>)>),
-    /// Like `Append`, but with the conditions of each transaction. 
+    /// Like `Append`, but with the conditions of each transaction.
     AppendIf {
         term: u64,
         after: u64,
@@ -569,11 +569,16 @@ pub(super) mod always_some {
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(crate) fn serialize<S: Serializer, T: Serialize>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer, T: Serialize>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.serialize_some(value)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
         Option::deserialize(deserializer)?.ok_or_else(|| D::Error::custom("a field is missing"))
     }
 }

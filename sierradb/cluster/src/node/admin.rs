@@ -96,7 +96,23 @@ impl Node {
         self.parts.table.submit_change(TableChange::Pause(false)).await.map(drop)
     }
 
-    /// Makes sure that all nodes have enabled `feature`. After its first success this returns at once.
+    /// Makes sure that all nodes have enabled the [capabilities](Feature::capabilities).
+    ///
+    /// # Errors
+    /// Fails with an [`EnableError`], for example while a node is down or has not been upgraded.
+    pub async fn enable_capabilities(&self) -> Result<(), EnableError> {
+        self.parts.features.enable_capabilities(self.read_mode()).await
+    }
+
+    /// Checks that all nodes have enabled `capability`. After its first success this returns at once.
+    ///
+    /// # Errors
+    /// Fails with the reason why [`Self::enable_capabilities`] cannot enable it.
+    pub async fn require_capability(&self, capability: Feature) -> Result<(), EnableError> {
+        self.parts.features.require(self.read_mode(), capability).await
+    }
+
+    /// Makes sure that all nodes have enabled `feature`, which records a choice. After its first success this returns at once.
     ///
     /// # Errors
     /// Fails with an [`EnableError`]. If a node was down or too old from the start, nothing has changed.

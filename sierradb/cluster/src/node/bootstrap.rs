@@ -17,7 +17,10 @@ use uuid::Uuid;
 use super::{BootstrapMode, NodeOptions};
 use crate::base::limits::{GREETING_INTERVAL, WAIT_LOG_INTERVAL};
 use crate::base::node_index;
-use crate::message::{Envelope, EnvelopeError, Greeting, log_old_release, NODE_ID_TAKEN, Rpc, reachable_client_address};
+use crate::message::{
+    Envelope, EnvelopeError, Greeting, NODE_ID_TAKEN, Rpc, log_old_release,
+    reachable_client_address,
+};
 use crate::peers::{ClusterFile, ClusterFileError, derive_database_id};
 use crate::topology::{ClusterSpec, NodeName, NodeRow, NodeTable};
 

@@ -6,14 +6,12 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
-use sierradb::Feature;
 use sierradb_io::{NodeId, site};
 
 use super::Node;
 use crate::base::limits::CALL_TIMEOUT;
-use crate::base::{lock, node_index};
+use crate::base::lock;
 use crate::leadership::Coordinator;
-use crate::membership::EnableError;
 use crate::message::Rpc;
 use crate::topology::NodeRow;
 

@@ -90,7 +90,9 @@ impl NodeParts {
                             self.dispatch_rpc(peer, epoch, envelope);
                         }
                         Ok(_) => self.peers.greet(peer), // the peer's greeting was lost or not sent yet
-                        Err(EnvelopeError::OldRelease) => self.peers.refuse_old_release(peer, epoch),
+                        Err(EnvelopeError::OldRelease) => {
+                            self.peers.refuse_old_release(peer, epoch)
+                        }
                         Err(error) => {
                             tracing::warn!(node = node_index(peer), %error, "failed to decode a request from another node; ignoring it. Check that the nodes run compatible versions");
                         }
@@ -167,8 +169,8 @@ impl NodeParts {
             Err(_) => self.peers.greetings().remove(&peer),
         };
         if heard.is_ok() {
- self.backups.send_last_backups(&[peer]);
-}
+            self.backups.send_last_backups(&[peer]);
+        }
     }
 
     /// Starts using the node table that `trust` last saved, if it is new, and then exchanges greetings again with the

@@ -172,7 +172,7 @@ impl Node {
 
     /// Returns the upper bound for an ordered read: the append time of the newest committed event, after every bucket
     /// has guaranteed to commit no further event at or before that time. The feature `order` must be
-    /// [enabled](Self::enable_feature).
+    /// [enabled](Self::require_capability).
     ///
     /// # Errors
     /// Fails with [`ReadError::NoLeader`] if no leader of some bucket gives that guarantee within the append timeout.
@@ -290,7 +290,7 @@ impl Node {
     /// Fails if a bucket has no leader. If ordered reads cannot be enabled, the error is a [`BackupError::Origin`] that
     /// holds an [`EnableError`](crate::EnableError).
     pub async fn closed_cut(&self) -> Result<Cut, BackupError> {
-        let enabled = self.enable_feature(Feature::Order).await;
+        let enabled = self.require_capability(Feature::Order).await;
         enabled.map_err(|error| BackupError::Origin(error.into()))?;
         self.cut_with(async { Ok(self.parts.backups.event_counts().await?) }).await
     }

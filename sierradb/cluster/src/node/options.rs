@@ -8,9 +8,7 @@ use sierradb_io::Io;
 use uuid::Uuid;
 
 use crate::base::limits::{DEFAULT_COPY_BYTES_PER_SECOND, DEFAULT_REPLACE_AFTER};
-use crate::message::{
-    Greeting, JoinInfo, NameTrailer, PROTOCOL, 
-};
+use crate::message::{Greeting, JoinInfo, NameTrailer, PROTOCOL};
 use crate::peers::{ClusterFile, random_id};
 use crate::topology::{ClusterSpec, NodeName, Zone};
 
@@ -128,17 +126,17 @@ impl NodeOptions {
             client_address: self.client_address.clone(),
             asks_back: true,
             bare_table: record.table.clone(),
-                protocol: PROTOCOL,
-                is_stand_in: record.is_stand_in,
-                cluster_name: self.cluster_name.clone(),
-                access: None,
-                wants_users: false,
-                users: None,
-                supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
-                enabled: Vec::new(),
-                order_clock_ns: 0,
-zone: self.zone.clone(),
-table_zones: record.table.as_ref().and_then(|table| table.zones.clone()),
+            protocol: PROTOCOL,
+            is_stand_in: record.is_stand_in,
+            cluster_name: self.cluster_name.clone(),
+            access: None,
+            wants_users: false,
+            users: None,
+            supported: Feature::KNOWN.iter().map(|it| it.name().to_owned()).collect(),
+            enabled: Vec::new(),
+            order_clock_ns: 0,
+            zone: self.zone.clone(),
+            table_zones: record.table.as_ref().and_then(|table| table.zones.clone()),
             names: NameTrailer {
                 own: self.name.clone(),
                 table: record.table.as_ref().map(|table| table.names.clone()).unwrap_or_default(),

@@ -11,8 +11,8 @@ use super::reports::{ReportCache, Reports};
 use super::{PeerTrust, RpcEndpoint};
 use crate::base::{NodeContext, lock, node_index};
 use crate::message::{
-    AuthSource, Envelope, Greeting, JoinDetails, JoinInfo, PeerAuth, Rpc, SecretUsers,
-    RELEASE_TOO_OLD, log_old_release,
+    AuthSource, Envelope, Greeting, JoinDetails, JoinInfo, PeerAuth, RELEASE_TOO_OLD, Rpc,
+    SecretUsers, log_old_release,
 };
 use crate::topology::{NodeName, NodeRow, NodeState, NodeTable, Topology, Zone};
 

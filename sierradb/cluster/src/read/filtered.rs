@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use sierradb::{
-    Database, Direction, EventBatch, EventRef, EventVisitor, Matches, PartitionId, ReadError,
-    ReadRange, Search,
-};
+use sierradb::{Database, Matches, PartitionId, ReadError, ReadRange, Search};
 use sierradb_io::site;
 
 use super::ReadMode;
 use super::router::{ReadRouter, all_failed_error};
 use crate::base::limits::{PEER_READ_TIME, SLOW_SEARCH_EVENTS};
-use crate::message::{ReadReply, ReadRequest, WireRange, WireSearch};
+use crate::message::{ReadReply, ReadRequest, WireSearch};
 
 impl ReadRouter {
     pub(crate) async fn search(

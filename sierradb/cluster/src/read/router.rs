@@ -316,8 +316,7 @@ impl ReadRouter {
             self.replicas.reachable_leader(bucket_id, |it| self.peers.is_up(it)).is_some();
         let permits = self.read_permits.acquire(node, bucket_id, has_leader);
         let _permits = self.cx.io.timeout(CALL_TIMEOUT, permits).await??;
-        let asked =
-            self.peers.calls.request(node, Rpc::Read(question)).ok()?;
+        let asked = self.peers.calls.request(node, Rpc::Read(question)).ok()?;
         match self.cx.io.timeout(CALL_TIMEOUT, asked).await?.ok()? {
             Rpc::Found(reply) => Some(reply),
             _ => None,

@@ -66,7 +66,6 @@ impl Repairer {
 
     /// Sends a repair request, unless the node is down.
     pub(super) fn send_request(&self, node: NodeId, call: RepairCall) -> Option<PendingReply> {
-        self.peers.is_up(node)
-            .then(|| self.peers.calls.request(node, Rpc::Repair(call)).ok())?
+        self.peers.is_up(node).then(|| self.peers.calls.request(node, Rpc::Repair(call)).ok())?
     }
 }

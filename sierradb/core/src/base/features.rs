@@ -1,7 +1,11 @@
 //! Feature flags: the kinds of stored data that older releases do not understand.
 //!
-//! An upgrade alone enables none of them, so it can be undone. The first use of a feature adds its flag to `requires` in
-//! the manifest, and from then on a release without that feature refuses the directory. A flag is never disabled.
+//! A flag is listed under `requires` in the manifest, and a release without it refuses the directory. It is never
+//! disabled. There are two kinds:
+//!
+//! - A *capability* only says that every node understands some data. Servers enable all capabilities together, as soon
+//!   as every node knows them. An embedded store enables none.
+//! - A *choice* records a decision of the operator, such as a key rule or compression, and is enabled by that decision.
 
 use std::fmt;
 
@@ -38,7 +42,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// All features of this release.
+    /// All features of this release, oldest release first.
     pub const KNOWN: &[Self] = &[
         Self::Notes,
         Self::Order,
@@ -53,16 +57,18 @@ impl Feature {
         Self::Compression,
     ];
 
-    /// The first seven features of [`Self::KNOWN`]. The array cannot grow, because its length is part of its public type.
-    pub const ALL: [Self; 7] = [
-        Self::Notes,
-        Self::Order,
-        Self::BraceKeys,
-        Self::Groups,
-        Self::Users,
-        Self::Redaction,
-        Self::Trim,
-    ];
+    /// Iterates over the capabilities, oldest release first. They imply [`Self::Notes`].
+    pub fn capabilities() -> impl Iterator<Item = Self> {
+        Self::KNOWN.iter().copied().filter(|feature| match feature {
+            Self::Order | Self::Groups | Self::Redaction | Self::Trim | Self::GroupSettings => true,
+            Self::Notes
+            | Self::BraceKeys
+            | Self::SingleKey
+            | Self::Users
+            | Self::Zones
+            | Self::Compression => false,
+        })
+    }
 
     /// Returns the feature's name, as used in the manifest and in messages.
     pub const fn name(self) -> &'static str {

@@ -2,6 +2,7 @@
 
 import inspect
 import random
+import re
 import threading
 import time
 from collections.abc import Sequence

@@ -413,12 +413,14 @@ pub(crate) const LARGE_FILTERS_MAX_BYTES: usize = 64 << 20;
 /// A filter up to this size is exempt from the `LARGE_FILTERS_MAX_BYTES` budget, so it is never refused.
 pub(crate) const SMALL_FILTER_MAX_BYTES: usize = 8 << 10;
 
-/// How long a founding node of a new cluster tries to enable the initial feature flags. A flag that is still off
-/// afterwards is enabled when its feature is first used.
-pub(crate) const INITIAL_FEATURES_WAIT: Duration = Duration::from_secs(10);
+/// How long a founder tries to enable the capabilities before it serves clients. It goes on trying afterwards.
+pub(crate) const FIRST_CAPABILITIES_WAIT: Duration = Duration::from_secs(10);
 
-/// The pause between attempts to enable a new cluster's initial feature flags.
-pub(crate) const INITIAL_FEATURES_PAUSE: Duration = Duration::from_millis(20);
+/// The pause between a node's attempts to enable the capabilities.
+pub(crate) const CAPABILITIES_PAUSE: Duration = Duration::from_secs(1);
+
+/// The same pause while a founder serves no clients yet.
+pub(crate) const FIRST_CAPABILITIES_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum parked streams per lane of a partition. At the limit, `EGROUP PARK` is refused.
 pub(crate) const PARKED_MAX: usize = 1_000;

@@ -177,7 +177,7 @@ pub enum Command {
     /// error. Consecutive events with the same transaction_id are stored atomically.
     ///
     /// Events that the file marks as erased are erased, which needs permission for EERASE. The trimmed streams of a
-    /// dump need permission for ETRIM. Both enable a feature flag, which rules out a downgrade.
+    /// dump need permission for ETRIM.
     ///
     /// The whole input is checked before anything is stored. For that, stdin is copied to a temporary file.
     ///

@@ -9,8 +9,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
 use sierradb::{Arrival, PendingAppend, Transaction};
 use sierradb_io::{Io, NodeId, Shutdown, site};
 use sierradb_protocol::{ErrorCode, Refusal};

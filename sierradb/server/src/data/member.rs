@@ -3,7 +3,7 @@
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
 //! single-node, founds a cluster, joins one or resumes as a member. `bootstrap` makes that decision for a directory that is not a
 //! member yet, with `named` and `survey` if the node has a name. `links` owns the cluster port, and `join` asks an existing node for admission.
-//! `cluster_name` checks the name of a member, `seeds` keeps a copy from dialing the original cluster, and `features` enables the flags of a new cluster.
+//! `cluster_name` checks the name of a member, and `seeds` keeps a copy from dialing the original cluster.
 //!
 //! Invariants:
 //! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
@@ -13,7 +13,6 @@
 
 mod bootstrap;
 mod cluster_name;
-mod features;
 pub(crate) mod join;
 pub(crate) mod key_rule;
 mod links;
@@ -279,7 +278,7 @@ async fn start_on_port(
     };
     key_rule::apply_to_node(config, &node, has_own_rule).await?;
     if is_new && node.is_founder() {
-        Box::pin(features::enable_initial(io, &node)).await;
+        Box::pin(super::capabilities::enable_in_new_cluster(io, &node)).await;
     }
     Ok(Started::Node(node, peer_id))
 }

@@ -4,6 +4,7 @@
 //! [`member`] starts the cluster node, and uses the RESP client in [`resp_client`] to ask for admission.
 //! [`positions`] and [`transaction_search`] combine reads of the store to find positions and the ends of transactions.
 
+pub(crate) mod capabilities;
 pub(crate) mod client_port;
 pub(crate) mod compression;
 pub(crate) mod coordinator;

@@ -59,7 +59,10 @@ impl RespError {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
-            Self::PasswordMissing { .. } | Self::PasswordWrong { .. } | Self::Tls { .. } | Self::OldServer { .. } => false,
+            Self::PasswordMissing { .. }
+            | Self::PasswordWrong { .. }
+            | Self::Tls { .. }
+            | Self::OldServer { .. } => false,
             Self::Refused { code: ErrorCode::Err, text } => text == "max number of clients reached",
             Self::Refused { code, .. } => {
                 matches!(code, ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout)

@@ -306,8 +306,28 @@ impl Store {
         let Some(node) = &self.node else {
             return self.database.horizon().await.map_err(errors::read_refusal);
         };
-        self.enable_feature(Feature::Order).await?;
+        self.require_capability(Feature::Order).await?;
         node.ordered_horizon().await.map_err(errors::read_refusal)
+    }
+
+    /// Checks that all nodes have enabled `capability`, so that data that requires it may be written.
+    pub(crate) async fn require_capability(&self, capability: Feature) -> Result<(), Refusal> {
+        if let Some(node) = &self.node {
+            let required = node.require_capability(capability).await;
+            return required.map_err(|error| errors::enable_refusal(capability, error));
+        }
+        // A single server lacks its capabilities if it had no events at startup.
+        let is_missing = !self.has_feature(capability);
+        Box::pin(self.enable_feature(capability)).await?;
+        if is_missing { Box::pin(self.enable_local_capabilities()).await } else { Ok(()) }
+    }
+
+    /// Enables all capabilities on a single server.
+    pub(super) async fn enable_local_capabilities(&self) -> Result<(), Refusal> {
+        for capability in Feature::capabilities() {
+            self.enable_feature(capability).await?;
+        }
+        Ok(())
     }
 
     /// Enables a feature flag on all nodes. Once this succeeds, data that requires the feature may be written.

@@ -268,7 +268,7 @@ async fn import(
     outcome.leftovers.was_empty = preflight.is_empty;
     let bar = new_progress_bar(console, source.len, "bytes");
     let tell = &|text: &str| print_above_bar(console, &bar, text);
-    let (options, remover) = (args.batch_options(&server), Remover::new(io, &args.server, &server));
+    let (options, remover) = (args.batch_options(&server), Remover::new(io, &args.server));
     let mut run = Importer { io, args, source, options, remover, bar: &bar, tell, outcome };
     let result = async {
         if args.dry_run {
@@ -379,7 +379,6 @@ impl Importer<'_> {
                     .for_each(|it| it.is_ordered = false);
             }
             outcome.notices += batch.notices;
-            remover.warn_of_flags(&batch.appends, tell);
             let (marked, trimmed) = (batch.erased_events(), settler.stored.trimmed);
             let settled = settler.write_batch(batch.appends, tell).await;
             (outcome.stored, outcome.changes) = (Some(settler.stored), settler.changes);

@@ -33,20 +33,7 @@ impl ServerInfo {
 
     /// Whether the feature flag is enabled, if that is known.
     pub(super) fn has_feature(&self, feature: Feature) -> Option<bool> {
-        let enabled = self.field("features").ok()?.unwrap_or_default();
+        let enabled = self.field("features").ok()??;
         Some(enabled.split(' ').any(|name| name == feature.name()))
-    }
-
-    /// Returns a warning that `action` will enable the flag of `feature`, or `None` if the flag is known to be enabled
-    /// already.
-    pub(super) fn flag_warning(&self, action: &str, feature: Feature) -> Option<String> {
-        let is_enabled = self.has_feature(feature);
-        let verb = if is_enabled.is_some() { "enables" } else { "may enable" };
-        (is_enabled != Some(true)).then(|| {
-            format!(
-                "warning: {action} {verb} the feature flag '{}', which rules out a downgrade of the database",
-                feature.name()
-            )
-        })
     }
 }

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use sierradb_cluster::JoinInfo;
 use sierradb_io::{Io, NodeId, cold_sort_by_key};
 use sierradb_net::{multiaddr, socket_addr};
-use sierradb_protocol::command::{Acl, ECluster};
+use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use uuid::Uuid;
 

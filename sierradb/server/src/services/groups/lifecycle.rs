@@ -54,7 +54,7 @@ impl GroupService {
             };
             compare(group).map(|()| None)
         };
-        self.database.enable_feature(Feature::Groups).await?;
+        self.database.require_capability(Feature::Groups).await?;
         self.commit_change(has_settings.then_some(Feature::GroupSettings), decide).await.map(drop)
     }
 
@@ -141,7 +141,7 @@ impl GroupService {
         Ok(())
     }
 
-    /// Calls `decide` with the latest definitions. If it returns a note, enables `feature` and appends the note. Retries
+    /// Calls `decide` with the latest definitions. If it returns a note, requires `feature` and appends the note. Retries
     /// after a concurrent change. Returns whether a note was appended.
     async fn commit_change(
         &self,
@@ -159,7 +159,7 @@ impl GroupService {
                 note::new(&self.io, (0, NoteStream::Groups), content, expected)
             };
             if let Some(feature) = feature {
-                self.database.enable_feature(feature).await?;
+                self.database.require_capability(feature).await?;
             }
             match self.database.begin_append(note, Arrival::now(&self.io)).await {
                 // The change is already durable, so ignore a failed cache refresh. The background task refreshes again.

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use sierradb_protocol::{ErrorCode, Refusal};
 use uuid::Uuid;
 
-
 /// The id of a group and the version of its definition.
 pub(super) type GroupId = (Uuid, u64);
 

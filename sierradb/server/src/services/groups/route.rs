@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
-use sierradb::Feature;
 use sierradb_io::{Mono, NodeId, Shutdown, cold_sort_by_key, site};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{Command, EGroup, GroupRead};
@@ -114,8 +113,7 @@ impl GroupRouter<'_> {
             let Outcome::Partitions(rows, waits, lanes) = outcome else {
                 return Err(unexpected_reply());
             };
-            let (mut waits, mut lanes) =
-                (waits.into_iter().flatten(), lanes.into_iter().flatten());
+            let (mut waits, mut lanes) = (waits.into_iter().flatten(), lanes.into_iter().flatten());
             for PartitionRow { partition, next, lag, consumer, tries, parked } in rows {
                 let mut row = GroupPartition::new(PartitionId::new(partition), next, lag);
                 (row.consumer, row.tries, row.parked) = (consumer, tries, parked);

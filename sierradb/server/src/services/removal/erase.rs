@@ -59,7 +59,7 @@ pub(crate) async fn run(
     let reply = match &command.target {
         EraseTarget::Events(ids) => {
             let buckets = find_events(service, user, ids, command.partition_key).await?;
-            Box::pin(service.database.enable_feature(Feature::Redaction)).await?;
+            service.database.require_capability(Feature::Redaction).await?;
             tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, ids = ids.len(), "erasing events by id");
             let erase = |(bucket_id, events)| erase_events(service, bucket_id, events, audit);
             let tallies = join_all(buckets.into_iter().map(erase)).await;
@@ -74,7 +74,7 @@ pub(crate) async fn run(
                 }
                 found => found?,
             };
-            Box::pin(service.database.enable_feature(Feature::Redaction)).await?;
+            service.database.require_capability(Feature::Redaction).await?;
             tracing::info!(
                 target: "sierradb_server::removal::erase",
                 user = user.name,

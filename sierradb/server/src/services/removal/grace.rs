@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sierradb::Feature;
 use sierradb_io::{Mono, NodeId};
 
 use super::RemovalService;
@@ -45,10 +44,8 @@ async fn fetch_peer_graces(service: &RemovalService) -> PeerGraces {
     }
     let peers = node.connected_peers();
     let ask = |peer| async move {
-        let reply =
-            service.coordinator.request::<Option<Duration>>(peer, GRACE_SERVICE, &());
-        let grace =
-            service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()???;
+        let reply = service.coordinator.request::<Option<Duration>>(peer, GRACE_SERVICE, &());
+        let grace = service.io.timeout(RETENTION_LOOKUP_TIMEOUT, reply).await?.ok()???;
         Some((peer, grace))
     };
     let replies: PeerGraces =

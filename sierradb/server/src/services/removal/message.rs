@@ -2,7 +2,7 @@
 //! at the end.
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use sierradb::{EventRecord, ReadError};
 use sierradb_protocol::reply::ListedEvent;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use sierradb::Feature;
 use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::RetentionEstimate;
 use sierradb_protocol::{PartitionId, Refusal};
@@ -19,7 +18,7 @@ use super::expiry::{DryRun, ExpiryScan};
 use super::leader::{Leader, audit_metadata};
 use super::message::{Outcome, Step, StepError, unexpected_reply};
 use super::report::WarningTopic;
-use super::route::{run_step};
+use super::route::run_step;
 use super::rules::{self, Rule};
 use super::throttle::{Throttle, is_disk_low};
 use super::{RemovalService, clock};

@@ -1,7 +1,7 @@
 //! Sends removal requests to bucket leaders and other nodes, and handles them on the receiving node.
 
 use futures_util::TryFutureExt;
-use sierradb::{Feature, ReadError};
+use sierradb::ReadError;
 use sierradb_io::{Fut, NodeId};
 use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
 use uuid::Uuid;

@@ -159,7 +159,7 @@ pub(crate) async fn set(
     user: &User,
     rule: &RetentionRule,
 ) -> Result<(), Refusal> {
-    Box::pin(service.database.enable_feature(Feature::Trim)).await?;
+    service.database.require_capability(Feature::Trim).await?;
     let RetentionRule { prefix, age_ms, count, bytes, .. } = rule;
     let existed = update_rule(service, prefix, |_| Some(rule.into())).await?;
     tracing::info!(target: "sierradb_server::removal::rules", user = user.name, prefix, age_ms, count, bytes, "set a retention rule");

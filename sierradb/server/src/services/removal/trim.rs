@@ -40,7 +40,7 @@ pub(crate) async fn run(
                 Box::pin(check_tags(service, &stream, before)).await?;
             }
         }
-        Box::pin(service.database.enable_feature(Feature::Trim)).await?;
+        service.database.require_capability(Feature::Trim).await?;
     }
     let reached = run_steps(service, user, stream, command).await;
     let (user, stream_id) = (&user.name, command.stream_id.as_str());

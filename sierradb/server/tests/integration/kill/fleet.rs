@@ -176,7 +176,7 @@ pub(crate) fn grown(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
     grow(Unit::new(&[], settings), settings)
 }
 
-/// Starts three nodes like `grown`, but from a directory without feature flags or shared users, as older releases
+/// Starts three nodes like `grown`, but from a directory without shared users, as older releases
 /// created.
 pub(crate) fn upgraded(settings: &[(&'static str, &'static str)]) -> [Unit; 3] {
     let mut first = Unit::new(&[], settings).started();

@@ -65,23 +65,14 @@ fn the_last_backup_reaches_nodes_that_were_down_or_join_later_and_stays_forgotte
 }
 
 #[test]
-fn only_a_moment_without_a_pause_enables_ordered_reads() {
+fn a_moment_of_an_upgraded_cluster_closes_a_time_and_needs_only_a_majority() {
     let [first, second, mut third] = upgraded(&[]);
     let moment = |unit: &Unit, words| {
         eventually(words, || unit.ask(&[], words).filter(|it| !it.is_transient()))
     };
     moment(&first, "EAPPEND order-1 Placed");
-    let plain = moment(&first, "EBACKUP MOMENT");
-    assert!(matches!(&plain, Reply::Map(fields) if fields.len() == 6), "{plain:?}");
-    assert_eq!(info(&first, "features").unwrap().matches("order").count(), 0);
-
-    third.kill();
-    let refusal = first.ask(&[], "EBACKUP MOMENT NOPAUSE").unwrap();
-    assert!(matches!(&refusal, Reply::Error(text) if text.starts_with("TRYAGAIN")), "{refusal:?}");
-    third.start().logs(READY);
     let closed_ns = moment(&first, "EBACKUP MOMENT NOPAUSE").number("closed_ns");
 
-    // Once the feature is enabled, neither form needs all nodes.
     third.kill();
     moment(&first, "EAPPEND order-1 Paid");
     for words in ["EBACKUP MOMENT", "EBACKUP MOMENT NOPAUSE"] {

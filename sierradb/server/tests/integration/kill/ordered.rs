@@ -49,21 +49,18 @@ fn wait_for_nodes(unit: &Unit, count: i64) {
 }
 
 #[test]
-fn only_the_first_ordered_read_after_an_upgrade_requires_all_nodes_to_be_up() {
+fn an_upgraded_cluster_enables_its_capabilities_so_that_ordered_reads_need_only_a_majority() {
     let [mut first, second, mut third] = upgraded(&[]);
     append_chain(&second, 0..20);
 
+    let all = "notes order groups redaction trim group-settings";
+    until(|| [&first, &second, &third].map(features) == [all; 3]);
+
     third.kill();
     wait_for_nodes(&first, 2);
-    let Some(Reply::Error(error)) = first.ask(&[], "EALL 0 ORDERED") else { panic!("no error") };
-    assert!(error.starts_with("TRYAGAIN ") && error.contains("node 2 did not confirm"), "{error}");
-    assert_eq!([&first, &second].map(features), ["", ""]);
-
+    assert_replays(&first, 20);
     third.start().logs(READY);
-    for unit in [&first, &second, &third] {
-        assert_replays(unit, 20);
-    }
-    assert_eq!([&first, &second, &third].map(features), ["notes order"; 3]);
+    assert_replays(&third, 20);
 
     // The first node leads the buckets, so killing it also forces leader changes.
     append_chain(&second, 20..30);

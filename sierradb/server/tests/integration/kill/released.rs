@@ -343,6 +343,27 @@ fn grown_cluster_serves_all_events(release: &str) {
 }
 
 #[test]
+fn an_upgraded_cluster_enables_its_capabilities_only_once_all_nodes_are_up() {
+    let site = Site::new();
+    unpack(SECOND_RELEASE, "cluster.tar.zst", &site.root);
+    let unused = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    (0..3).for_each(|node| replace_old_ports(&site.dir(node), &unused));
+    let seeds = site.addrs.map(multiaddr)[..3].join(",");
+    let settings = [&GROWN_SETTINGS[..], &[("SIERRA_CLUSTER_SEEDS", &seeds)]].concat();
+    let manifest = |node| std::fs::read_to_string(site.dir(node).join("manifest")).unwrap();
+    let nodes = [0, 1].map(|node| site.begin(node, &settings)).map(Process::ready);
+    let mut client = Connection::open(nodes[0].addr).unwrap();
+    let is_refusal = |it: &Reply| matches!(it, Reply::Error(it) if it.contains("node 2 did not"));
+    eventually("a refusal", || Some(client.ask("EALL 0 ORDERED")).filter(is_refusal));
+    assert!([0, 1].map(manifest).iter().all(|it| it.contains("requires =\n")));
+
+    let _third = site.begin(2, &settings).ready();
+    let has_all_flags =
+        |it: &String| it.contains("notes order groups redaction trim group-settings");
+    eventually("the flags", || [0, 1, 2].map(manifest).iter().all(has_all_flags).then_some(()));
+}
+
+#[test]
 fn released_backups_can_be_restored_with_more_buckets() {
     for release in
         &[FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE][..search_size(1, 4)]

@@ -87,7 +87,7 @@ fn upgraded_cluster_keeps_separate_users_per_node_until_acl_share_is_run() {
     let [first, second, mut third] = upgraded(&[]);
     ok(&first, &[], "ACL SETUSER ann on >a ~* +@all");
     ok(&second, &[], "ACL SETUSER bob on >b ~* +@all");
-    assert!(file(&first, "manifest").contains("requires =\n"));
+    assert!(!file(&first, "manifest").contains("users"));
     ok(&second, &["bob", "b"], "ACL SETUSER default off");
     assert_eq!(names(&first, &[]), "ann default");
 

@@ -18,7 +18,7 @@ pub(super) enum Setup {
     Replicated,
     /// Only the leader has a replica.
     OneReplica,
-    /// Like `Replicated`, but each feature flag is enabled only at its first use, as after an upgrade.
+    /// Like `Replicated`, but the nodes begin to serve clients without feature flags, as after an upgrade.
     NoFlags,
 }
 

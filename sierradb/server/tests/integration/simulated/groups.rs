@@ -19,7 +19,7 @@ const APPEND: &str = "EAPPEND s E PARTITION_KEY 550e8400-e29b-41d4-a716-44665544
 const READ: &str = "EGROUP READ g w";
 const STALL: Duration = Duration::from_millis(100);
 
-/// Creates the group `g` with one event to deliver. `REVISIT` enables the feature flag that updates need.
+/// Creates the group `g` with one event to deliver.
 async fn create(client: &mut SimClient) {
     client.succeed("EGROUP CREATE g FROM 0 REVISIT 60000").await;
     assert_eq!(client.succeed(APPEND).await.int("partition_id"), 1);

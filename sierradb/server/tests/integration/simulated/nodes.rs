@@ -40,7 +40,7 @@ impl SimNodes {
         });
     }
 
-    /// Starts the nodes. Unless `is_new`, they have keys already, so the cluster enables no feature flags at its start.
+    /// Starts the nodes. Unless `is_new`, they have keys already, so the cluster counts as an upgraded one.
     pub(super) async fn start(
         world: &SimHost,
         net: SharedNet,

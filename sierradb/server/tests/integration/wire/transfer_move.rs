@@ -286,16 +286,12 @@ fn dump_and_import_preserve_stream_versions_and_trims() {
         let new = TestServer::start();
         let said = imported(&new, &dumped, flags);
         assert!(
-            said.starts_with("warning: importing trimmed streams enables the feature flag 'trim'"),
-            "{said}"
-        );
-        assert!(
             said.contains("4 new") && said.contains("versions that were kept: 2,509"),
             "{said}"
         );
         assert_eq!(balance(&connect(&new), "account").unwrap().state, 120);
         assert_eq!(contents(&new), contents(&old));
-        assert!(!imported(&new, &dumped, flags).contains("feature flag"));
+        imported(&new, &dumped, flags);
         send(&mut new.resp3(), "EAPPEND metadata E EXPECTED_VERSION 2499");
     }
     let small = TestServer::with("[append]\nmax_transaction_bytes = 4096");
@@ -332,10 +328,6 @@ fn import_preserves_erasures_with_strict_keys_enabled() {
     send(&mut client, "EERASE STREAM customer-7");
     send(&mut client, "EAPPEND customer-7 Returned PAYLOAD public");
     let said = imported(&new, &dump(&old, &[]), &[]);
-    assert!(
-        said.starts_with("warning: importing erased events enables the feature flag 'redaction'"),
-        "{said}"
-    );
     assert!(said.contains("because the server writes its own: 1"), "{said}");
     assert_eq!(contents(&new), contents(&old));
     let notices = |server| history(&dump(server, &["--name", NOTICE]));

@@ -50,9 +50,8 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
             "bucket {bucket} is changing its replicas. Run `sierradb cluster wait{flags}` first"
         ));
     }
-    let is_missing = |it: &Voter| {
-        !view.is_up(it.node) || !it.is_caught_up || view.is_disk_full(it.node)
-    };
+    let is_missing =
+        |it: &Voter| !view.is_up(it.node) || !it.is_caught_up || view.is_disk_full(it.node);
     for bucket in view.buckets.iter().filter(|bucket| nodes.iter().any(|it| bucket.has_voter(*it)))
     {
         let others = |is_it: &dyn Fn(&Voter) -> bool| -> Vec<u64> {

@@ -171,9 +171,8 @@ impl Goal {
         let is_needed = has_replica
             || ["active", "joining"].contains(&state)
             || [Self::Kept(id), Self::Replaced(id)].contains(&self);
-        let is_behind = |bucket: &&Bucket| {
-            bucket.voters.iter().any(|it| it.node == id && it.is_caught_up == Some(false))
-        };
+        let is_behind =
+            |bucket: &&Bucket| bucket.voters.iter().any(|it| it.node == id && !it.is_caught_up);
         let behind: Vec<u64> = view.buckets.iter().filter(is_behind).map(|it| it.id).collect();
         let label = node.label();
         match state {

@@ -66,11 +66,7 @@ impl fmt::Display for ReplicaMove {
         match self.copy {
             _ if self.entries_left == 0 => Ok(()),
             Some(copy) => write!(f, " ({copy})"),
-            None => write!(
-                f,
-                " ({} entries left)",
-                HumanCount(self.entries_left)
-            ),
+            None => write!(f, " ({} entries left)", HumanCount(self.entries_left)),
         }
     }
 }

@@ -111,8 +111,9 @@ impl ClusterView {
         let queries: Vec<_> = (0..=u16::MAX).zip(&self.buckets).map(query).collect();
         for (bucket, reply) in self.buckets.iter_mut().zip(peer.request_all(&queries).await?) {
             let checked = items(&reply).iter().flat_map(|it| decode_replicas(it, "replicas"));
-            let voter = |(node, replica)| {
-                Voter { node, is_caught_up: boolean(replica, "caught_up") == Some(true) }
+            let voter = |(node, replica)| Voter {
+                node,
+                is_caught_up: boolean(replica, "caught_up") == Some(true),
             };
             bucket.voters = checked.map(voter).collect();
         }

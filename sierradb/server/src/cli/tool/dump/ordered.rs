@@ -14,7 +14,6 @@ use sierradb_protocol::reply::{Event, EventPage};
 use sierradb_protocol::{ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value};
 
 use super::{BoundedSource, DumpError, Dumper, Source, warnings};
-use crate::cli::tool::stdio::print_above_bar;
 use crate::data::positions::BEFORE_ALL;
 use crate::data::resp_client::RespError;
 
@@ -24,12 +23,6 @@ const MAX_LATE_EVENTS: u64 = 500;
 impl Dumper<'_, '_> {
     /// Reads all partitions in their merged order, at least up to the ends in `parts`.
     pub(super) async fn read_ordered(&mut self, parts: &[BoundedSource]) -> Result<(), DumpError> {
-        let action = "an ordered dump of a cluster";
-        if self.info.number("node_count") != Some(1)
-            && let Some(warning) = self.info.flag_warning(action, Feature::Order)
-        {
-            print_above_bar(self.console, &self.bar, &warning);
-        }
         let mut read = self.ordered_command(self.selector.clone());
         read.with_position = true;
         let reply = self.request_page(&read).await;

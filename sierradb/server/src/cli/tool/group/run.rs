@@ -148,9 +148,7 @@ async fn run_seek(peer: &mut RespClient, args: SeekArgs) -> Result<(), GroupTool
     let preview = match send_change(peer, EGroup::Seek(seek.clone()), GroupToolError::Peer).await {
         Ok(reply) => Ok(SeekPreview::read(&reply)?),
         // A seek can succeed without a preview, which needs the leaders of all buckets.
-        Err(
-            error @ GroupToolError::Peer(RespError::Refused { .. })
-        ) if !args.dry_run => Err(error),
+        Err(error @ GroupToolError::Peer(RespError::Refused { .. })) if !args.dry_run => Err(error),
         Err(error) => return Err(error),
     };
     if args.dry_run {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sierradb::Feature;
 use sierradb_io::Io;
 use sierradb_protocol::command::{EErase, EGet, ETrim};
 use sierradb_protocol::limits::ERASE_IDS_MAX;
@@ -20,7 +19,6 @@ use crate::cli::tool::import::json_splitter::LineError;
 use crate::cli::tool::import::missed_erasures::MissedErasures;
 use crate::cli::tool::import::{Append, EventLine, LineKind};
 use crate::cli::tool::import_policy::stream_key;
-use crate::cli::tool::server_info::ServerInfo;
 use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
 /// The `REASON` that an import passes to `EERASE`.
@@ -55,9 +53,6 @@ pub(super) struct Remover<'a> {
     peer: Option<RespClient>,
     has_checked_trim: bool,
     has_checked_erase: bool,
-    /// The warnings that trimming and erasing will enable a feature flag. Each is cleared once it has been printed.
-    trim_warning: Option<String>,
-    erase_warning: Option<String>,
 }
 
 impl PendingRemovals {
@@ -77,20 +72,12 @@ impl PendingRemovals {
 }
 
 impl<'a> Remover<'a> {
-    pub(super) fn new(io: &'a Io, server: &'a ServerArgs, info: &ServerInfo) -> Self {
-        Self {
-            io,
-            server,
-            peer: None,
-            has_checked_trim: false,
-            has_checked_erase: false,
-            trim_warning: info.flag_warning("importing trimmed streams", Feature::Trim),
-            erase_warning: info.flag_warning("importing erased events", Feature::Redaction),
-        }
+    pub(super) fn new(io: &'a Io, server: &'a ServerArgs) -> Self {
+        Self { io, server, peer: None, has_checked_trim: false, has_checked_erase: false }
     }
 
     /// Returns an error for the first line that needs `ETRIM`, and the first that needs `EERASE`, if the server refuses
-    /// that command. The requests with which it asks remove nothing, and enable no feature flag.
+    /// that command. The requests with which it asks remove nothing.
     pub(super) async fn check_permissions(
         &mut self,
         appends: &[Append],
@@ -127,14 +114,6 @@ impl<'a> Remover<'a> {
             }
         }
         Ok(faults)
-    }
-
-    /// Warns if importing `appends` will enable a feature flag.
-    pub(super) fn warn_of_flags(&mut self, appends: &[Append], tell: PrintFn<'_>) {
-        let lines = || appends.iter().flat_map(|append| &append.lines);
-        let trim = self.trim_warning.take_if(|_| lines().any(EventLine::is_placeholder));
-        let erase = self.erase_warning.take_if(|_| lines().any(|it| it.kind == LineKind::Erased));
-        trim.iter().chain(&erase).for_each(|warning| tell(warning));
     }
 
     pub(super) async fn remove(
