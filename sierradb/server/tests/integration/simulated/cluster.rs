@@ -33,7 +33,7 @@ impl SimCluster {
     /// Runs `test` with a new cluster, a connection to its leader, and a connection to its follower.
     pub(super) fn run(setup: Setup, test: impl AsyncFnOnce(&Self, SimClient, SimClient)) {
         run(1, async |host| {
-            let mut net = SharedNet::new(host.net());
+            let net = SharedNet::new(host.net());
             let settings = format!(
                 "bucket.count = 1
                  partition.count = 2

@@ -10,8 +10,7 @@ use sierradb_io::{
     Class, ClusterLink, Fut, LinkEvent, Listener, Net, NetFut, NodeId, SendError, Shutdown, Stream,
 };
 
-// These ids apply to a `SimCluster` in which every node has a replica.
-const LEADER: NodeId = NodeId(1);
+// This id applies to a `SimCluster` in which every node has a replica.
 const FOLLOWER: NodeId = NodeId(2);
 /// The kind of message that reports the state of a node. It follows the number of the message, which is a varint.
 const REPORT: u8 = 17;

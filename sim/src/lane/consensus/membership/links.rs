@@ -1,25 +1,19 @@
 //! The scenario in which a membership change reaches no follower.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb::{
-    Condition, ExpectedVersion, Filter, NewEvent, ReadRange, Search, Selector, StreamId, Subject,
-    Transaction,
-};
 use sierradb_cluster::Node;
-use sierradb_io::{Class, ClusterLink, NodeId};
-use uuid::Uuid;
+use sierradb_io::{Class, ClusterLink};
 
 use super::operator::now_ms;
 use super::simulation::MembershipRun;
 use crate::lane::replica::NodeEnv;
-use crate::link::filter::{FilteredLink, rpc_content};
+use crate::link::filter::FilteredLink;
 use crate::link::queue::ENTRIES_BYTES;
-use crate::violation::{CheckResult, Violation};
 
 /// The state of a node's filter during one boot.
 #[derive(Default)]

@@ -51,7 +51,7 @@ fn check_nodes(view: &ClusterView, nodes: &[u64], subject: String) -> Result<Str
         ));
     }
     let is_missing =
-        |it: &Voter| !view.is_up(it.node) || !it.is_caught_up || view.is_disk_full(it.node);
+        |it: &Voter| !view.is_up(it.node) || it.is_behind || view.is_disk_full(it.node);
     for bucket in view.buckets.iter().filter(|bucket| nodes.iter().any(|it| bucket.has_voter(*it)))
     {
         let others = |is_it: &dyn Fn(&Voter) -> bool| -> Vec<u64> {

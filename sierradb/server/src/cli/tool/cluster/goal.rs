@@ -172,7 +172,7 @@ impl Goal {
             || ["active", "joining"].contains(&state)
             || [Self::Kept(id), Self::Replaced(id)].contains(&self);
         let is_behind =
-            |bucket: &&Bucket| bucket.voters.iter().any(|it| it.node == id && !it.is_caught_up);
+            |bucket: &&Bucket| bucket.voters.iter().any(|it| it.node == id && it.is_behind);
         let behind: Vec<u64> = view.buckets.iter().filter(is_behind).map(|it| it.id).collect();
         let label = node.label();
         match state {

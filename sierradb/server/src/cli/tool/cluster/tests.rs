@@ -19,7 +19,7 @@ fn healthy(buckets: &[&[u64]]) -> ClusterView {
     let bucket = |(id, voters): (u64, &&[u64])| Bucket {
         id,
         leader: Some(voters[0]),
-        voters: voters.iter().map(|it| Voter { node: *it, is_caught_up: true }).collect(),
+        voters: voters.iter().map(|it| Voter { node: *it, is_behind: false }).collect(),
         ..Bucket::default()
     };
     let buckets = (0..).zip(buckets).map(bucket).collect();
@@ -38,7 +38,7 @@ fn refusal(view: &ClusterView, node: u64) -> String {
 #[test]
 fn a_node_can_stop_only_if_its_own_buckets_keep_a_caught_up_majority() {
     let mut view = healthy(&[&[0, 1, 2], &[2, 3, 4]]);
-    view.buckets[1].voters[2].is_caught_up = false;
+    view.buckets[1].voters[2].is_behind = true;
     assert!([0, 1, 4].iter().all(|node| can_stop::check_node(&view, *node).is_ok()));
     assert!(
         refusal(&view, 2)
@@ -65,7 +65,7 @@ fn a_bucket_without_a_majority_is_down_even_if_a_leader_is_reported() {
 #[test]
 fn wait_reports_unconnected_joining_nodes_and_lagging_voters() {
     let mut view = healthy(&[&[0, 1, 2]]);
-    view.buckets[0].voters[1].is_caught_up = false;
+    view.buckets[0].voters[1].is_behind = true;
     (view.nodes[3].status, view.nodes[3].state) = ("down".to_owned(), "joining".to_owned());
     (view.nodes[4].status, view.nodes[4].state) = ("down".to_owned(), "draining".to_owned());
     let lines = Goal::Settled.obstacles(&view).unwrap().lines();

@@ -60,7 +60,6 @@ pub(super) struct Member {
 pub(super) struct Bucket {
     pub(super) id: u64,
     pub(super) leader: Option<u64>,
-    pub(super) commit: u64,
     pub(super) voters: Vec<Voter>,
     pub(super) learners: Vec<u64>,
 }
@@ -68,8 +67,8 @@ pub(super) struct Bucket {
 #[derive(Debug)]
 pub(super) struct Voter {
     pub(super) node: u64,
-    /// Whether this voter has all committed entries. False until [`ClusterView::fetch_voter_status`] has run.
-    pub(super) is_caught_up: bool,
+    /// Whether this voter may lack committed entries. False until [`ClusterView::fetch_voter_status`] has run.
+    pub(super) is_behind: bool,
 }
 
 fn decode_replicas<'a>(bucket: &'a Value, name: &str) -> impl Iterator<Item = (u64, &'a Value)> {
@@ -97,7 +96,7 @@ impl ClusterView {
         })
     }
 
-    /// Fills in `is_caught_up` for all voters, by having the server query them.
+    /// Fills in `is_behind` for all voters, by having the server query them.
     pub(super) async fn fetch_voter_status(
         &mut self,
         peer: &mut RespClient,
@@ -113,7 +112,7 @@ impl ClusterView {
             let checked = items(&reply).iter().flat_map(|it| decode_replicas(it, "replicas"));
             let voter = |(node, replica)| Voter {
                 node,
-                is_caught_up: boolean(replica, "caught_up") == Some(true),
+                is_behind: boolean(replica, "caught_up") != Some(true),
             };
             bucket.voters = checked.map(voter).collect();
         }
@@ -283,11 +282,10 @@ impl Member {
 
 impl Bucket {
     fn from_reply(bucket: &Value) -> Self {
-        let voter = |(node, _)| Voter { node, is_caught_up: false };
+        let voter = |(node, _)| Voter { node, is_behind: false };
         Self {
             id: number(bucket, "bucket").unwrap_or(0),
             leader: number(bucket, "leader"),
-            commit: number(bucket, "commit").unwrap_or(0),
             voters: decode_replicas(bucket, "replicas").map(voter).collect(),
             learners: decode_replicas(bucket, "learners").map(|(node, _)| node).collect(),
         }
