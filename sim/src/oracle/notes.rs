@@ -132,7 +132,7 @@ pub fn manifest_flags(host: &SimHost, dir: impl AsRef<std::path::Path>) -> Flags
 }
 
 /// Checks that each member's manifest requires every feature flag that the stored internal log records depend on, and
-/// only the choices that a request or a setting could have made.
+/// only flags that a cluster's step, a request or a setting could have enabled.
 ///
 /// A node that has joined learns the flags from its first handshake. So unless `is_settled` is true, such a node may
 /// lack the flags until it hosts a replica.
@@ -149,10 +149,26 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
         let is_needed = |flag: &String| match flag.as_str() {
             "single-key" => fleet.spec.has_single_key(),
             "brace-keys" => fleet.spec.has_brace_keys(),
-            "notes" | "order" | "groups" | "group-settings" | "redaction" | "trim" => true,
+            "notes" | "order" | "groups" | "group-settings" | "redaction" | "trim"
+                if machine.launch.get() != StartMode::Single || (ctx.era() > 0 && may_share) =>
+            {
+                true
+            }
+            "groups" | "group-settings" => fleet.spec.has_groups(),
+            "redaction" | "trim" => fleet.spec.has_removals(),
             "users" => may_share,
             "compression" => fleet.spec.has_compression(),
             "zones" => fleet.spec.has_zones(),
+            "notes" => {
+                may_share
+                    || fleet.spec.settings.login.is_some()
+                    || fleet.spec.has_zones()
+                    || fleet.spec.has_compression()
+                    || fleet.spec.has_removals()
+                    || fleet.spec.has_brace_keys()
+                    || fleet.spec.has_single_key()
+                    || fleet.spec.has_groups()
+            }
             _ => false,
         };
         require(required.iter().all(is_needed), "notes", "needless-flag", || {

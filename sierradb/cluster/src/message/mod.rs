@@ -26,7 +26,7 @@ pub(crate) use greeting::{
     Greeting, NODE_ID_TAKEN, NameTrailer, PROTOCOL, RELEASE_TOO_OLD, log_old_release,
     reachable_client_address, with_link_host,
 };
-pub(crate) use read::{ReadReply, ReadRequest, WireRange};
+pub(crate) use read::{ReadReply, ReadRequest};
 pub use report::{CopyBytes, MoveProgress, MoveStage};
 pub(crate) use report::{DiskProblems, LeaderReport, NodeReport, ReplicaReport};
 pub(crate) use rpc::{

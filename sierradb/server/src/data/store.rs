@@ -311,23 +311,15 @@ impl Store {
     }
 
     /// Checks that all nodes have enabled `capability`, so that data that requires it may be written.
+    ///
+    /// A single server has nobody to agree with, so it sets the flag now. Until then, its reads, dumps and exports need not
+    /// look for erased or trimmed events.
     pub(crate) async fn require_capability(&self, capability: Feature) -> Result<(), Refusal> {
-        if let Some(node) = &self.node {
-            let required = node.require_capability(capability).await;
-            return required.map_err(|error| errors::enable_refusal(capability, error));
-        }
-        // A single server lacks its capabilities if it had no events at startup.
-        let is_missing = !self.has_feature(capability);
-        Box::pin(self.enable_feature(capability)).await?;
-        if is_missing { Box::pin(self.enable_local_capabilities()).await } else { Ok(()) }
-    }
-
-    /// Enables all capabilities on a single server.
-    pub(super) async fn enable_local_capabilities(&self) -> Result<(), Refusal> {
-        for capability in Feature::capabilities() {
-            self.enable_feature(capability).await?;
-        }
-        Ok(())
+        let Some(node) = &self.node else {
+            return Box::pin(self.enable_feature(capability)).await;
+        };
+        let required = node.require_capability(capability).await;
+        required.map_err(|error| errors::enable_refusal(capability, error))
     }
 
     /// Enables a feature flag on all nodes. Once this succeeds, data that requires the feature may be written.

@@ -37,6 +37,7 @@ fn fail_delays_the_partition_counts_once_and_parks_after_the_last_try() {
     assert_eq!(parked(&mut client), [("b".into(), 0, "poison".into())]);
     assert_eq!(drain(&mut client), [3]);
     assert_eq!(info(&mut client).partitions[0].last_error, None);
+    assert!(!client.info("server", "features").contains("group-settings"));
 }
 
 #[test]
@@ -116,11 +117,13 @@ fn seek_keeps_unlisted_positions_unless_that_would_lose_parked_events() {
     client.fails("EGROUP SEEK g FROM 9", "INVALIDARG sequence 9 is beyond");
     client.fails("EGROUP SEEK none FROM 0", "NOTFOUND");
     client.ok("EGROUP UPDATE g PAUSED no");
+    assert!(!client.info("server", "features").contains("group-settings"));
 
     for from in [format!("MAP {own}=1")].iter().chain(&keeping) {
         client.ok(&format!("EGROUP SEEK g FROM {from}"));
         assert_eq!((info(&mut client).lag(), parked(&mut client)), (2, vec![]));
     }
+    assert!(client.info("server", "features").contains("group-settings"));
     client.ok("EGROUP SEEK g FROM LATEST");
     assert_eq!((info(&mut client).lag(), info(&mut client).lanes), (0, 16));
 }
@@ -231,9 +234,10 @@ fn a_worker_is_told_to_read_again_if_an_operator_has_skipped_its_event() {
 }
 
 #[test]
-fn only_lanes_add_a_field_to_batches() {
+fn each_new_option_enables_the_feature_and_only_lanes_add_a_field_to_batches() {
     for (option, has_lane) in [("DELAY 1", false), ("REVISIT 1000", false), ("LANES 2", true)] {
         let (_server, mut client) = start(option, "a");
+        assert!(client.info("server", "features").contains("group-settings"), "{option}");
         let Value::Map(fields) = client.call("EGROUP READ g w BLOCK 0") else { panic!("no batch") };
         assert_eq!(fields.iter().any(|(name, _)| text(name) == "lane"), has_lane, "{option}");
     }
