@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use maud::Render;
+use maud::{Output, ToHtml};
 use sierradb_protocol::id::default_partition_key;
 use uuid::Uuid;
 
@@ -98,8 +98,8 @@ impl fmt::Display for Link {
     }
 }
 
-impl Render for Link {
-    fn render_to(&self, buffer: &mut String) {
-        self.to_string().render_to(buffer);
+impl ToHtml for Link {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(self.to_string());
     }
 }

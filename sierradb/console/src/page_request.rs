@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use maud::Markup;
+use maud::Html;
 use sierradb_client::Cursor;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 use uuid::Uuid;
@@ -38,9 +38,9 @@ pub(crate) struct PageRequest {
 
 /// The content of a page, without the layout that all pages share.
 pub(crate) enum Content {
-    Fixed(Markup),
+    Fixed(Html),
     /// Content that updates live, and the URL from which the browser gets the updates.
-    Live(Markup, Link),
+    Live(Html, Link),
     Redirect(Link),
 }
 
@@ -123,7 +123,7 @@ impl PageRequest {
     }
 
     /// Wraps `markup` as live content, which is updated by rendering this request's URL again.
-    pub(crate) fn live_content(&self, markup: Markup) -> Content {
+    pub(crate) fn live_content(&self, markup: Html) -> Content {
         Content::Live(markup, self.link.clone())
     }
 

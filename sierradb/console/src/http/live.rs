@@ -71,7 +71,7 @@ impl LiveView {
                 content => {
                     let goes_on = matches!(content, Ok(Content::Live(..)));
                     let element = page::page_element(self.route, visit, content);
-                    (format_sse("page", &element.0), goes_on.then_some(self))
+                    (format_sse("page", &element.into_string()), goes_on.then_some(self))
                 }
             }
         }

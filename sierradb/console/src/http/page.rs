@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use hyper::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::timeout;
 
 use super::response::{HTML, Response, buffered, redirect, streamed};
@@ -30,14 +30,15 @@ pub(super) async fn respond(route: &'static Route, mut visit: PageRequest) -> Re
     if let Ok((content, visit)) = timeout(PROGRESS_DELAY, &mut work).await {
         return complete_response(route, &visit, content);
     }
-    let start = layout::document_start(route, &frame) + &layout::progress(progress.get()).0;
+    let start =
+        layout::document_start(route, &frame) + &layout::progress(progress.get()).into_string();
     let rest = stream::unfold(Some((work, progress)), move |state| async move {
         let (mut work, progress) = state?;
         Some(match timeout(PROGRESS_INTERVAL, &mut work).await {
             Ok((content, visit)) => {
-                (page_element(route, &visit, content).0 + layout::DOCUMENT_END, None)
+                (page_element(route, &visit, content).into_string() + layout::DOCUMENT_END, None)
             }
-            Err(_) => (layout::progress(progress.get()).0, Some((work, progress))),
+            Err(_) => (layout::progress(progress.get()).into_string(), Some((work, progress))),
         })
     });
     streamed(HTML, stream::iter([start]).chain(rest).map(Ok).boxed())
@@ -75,12 +76,13 @@ pub(super) fn page_response(
     content: Result<Content>,
 ) -> Response {
     let start = layout::document_start(route, visit);
-    let document = start + &page_element(route, visit, content).0 + layout::DOCUMENT_END;
+    let document =
+        start + &page_element(route, visit, content).into_string() + layout::DOCUMENT_END;
     buffered(status, HTML, document.into())
 }
 
 /// Renders the `#page` element, which live updates replace.
-pub(super) fn page_element(route: &Route, visit: &PageRequest, content: Result<Content>) -> Markup {
+pub(super) fn page_element(route: &Route, visit: &PageRequest, content: Result<Content>) -> Html {
     let is_paused = visit.is_paused && content.is_ok();
     let (content, live) = match content {
         Ok(Content::Fixed(content)) => (content, None),

@@ -1,6 +1,6 @@
 //! Renders a list of events with its controls.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::scan::Row;
 use super::source::ListSource;
@@ -16,11 +16,7 @@ const SHOWN_TAGS: usize = 3;
 
 /// Reads the events that the request's URL selects, and renders them below `heading`. Renders `empty` if there are no
 /// events.
-pub(crate) async fn show(
-    visit: &mut PageRequest,
-    heading: &Markup,
-    empty: &Markup,
-) -> Result<Content> {
+pub(crate) async fn show(visit: &mut PageRequest, heading: &Html, empty: &Html) -> Result<Content> {
     let source = ListSource::from_request(visit).await?;
     let window = Window::read(&source, visit).await?;
     let (link, is_ascending) =
@@ -77,7 +73,7 @@ pub(crate) async fn show(
     })
 }
 
-pub(crate) fn render_rows(label: &str, rows: &[&Row], source: &ListSource) -> Markup {
+pub(crate) fn render_rows(label: &str, rows: &[&Row], source: &ListSource) -> Html {
     let has_streams = !source.is_stream();
     table(
         label,

@@ -1,6 +1,6 @@
 //! The form that appends an event. The form includes an event id, so submitting it twice stores only one event.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::Appended;
 use sierradb_protocol::ExpectedVersion;
 use sierradb_protocol::limits::{EVENT_NAME_MAX_BYTES, STREAM_ID_MAX_BYTES};
@@ -115,7 +115,7 @@ fn invalid(text: impl Into<String>) -> PageError {
     PageError::Invalid(text.into())
 }
 
-fn render_form(link: &Link, values: &Link, error: Option<&PageError>) -> Markup {
+fn render_form(link: &Link, values: &Link, error: Option<&PageError>) -> Html {
     html! { form.card.append method="post" action=(link) {
         h1 { "Append an event" @if let Some(id) = link.get("stream") { " to " a href=(link.with_page("stream")) { (user_text(id)) } } }
         @if let Some(error) = error {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::Value;
 
 use crate::error::Result;
@@ -72,7 +72,7 @@ pub(super) fn subscriptions(info: &Properties) -> Vec<(String, Properties)> {
     all
 }
 
-fn slow_log(entries: &[Value]) -> Markup {
+fn slow_log(entries: &[Value]) -> Html {
     table(
         "Slow log",
         "",

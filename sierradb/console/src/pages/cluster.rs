@@ -1,6 +1,6 @@
 //! The nodes of a cluster, their replicas, and the moves in progress.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::Value;
 use tokio::time::timeout;
 
@@ -136,7 +136,7 @@ fn find_replica(bucket: &Value, node_id: Option<u64>) -> Option<(&Value, String)
     voter.or_else(|| Some((find("learners")?, "learner".to_owned())))
 }
 
-fn render_replica(bucket: &Value, node: &Value) -> Markup {
+fn render_replica(bucket: &Value, node: &Value) -> Html {
     let Some((replica, role)) = find_replica(bucket, number_field(node, "node_id")) else {
         return html! { span.muted { "–" } };
     };

@@ -1,6 +1,6 @@
 //! The page that shows one event, with its payload, its metadata and its transaction.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::Event;
 
 use super::position;
@@ -100,7 +100,7 @@ fn trimmed_page(link: &Link) -> Result<Content> {
     }))
 }
 
-fn render_data_section(title: &str, bytes: &[u8], link: &Link) -> Markup {
+fn render_data_section(title: &str, bytes: &[u8], link: &Link) -> Html {
     let (parameter, guess) = (title.to_lowercase(), PayloadFormat::guess(bytes));
     let name = link.get(&parameter);
     let chosen = PayloadFormat::ALL.into_iter().find(|it| name == Some(it.name())).unwrap_or(guess);
@@ -131,7 +131,7 @@ fn render_data_section(title: &str, bytes: &[u8], link: &Link) -> Markup {
 }
 
 /// Renders the nearby events that belong to the same transaction as `event`.
-async fn render_transaction(server: ServerConnection, event: &Event) -> Result<Markup> {
+async fn render_transaction(server: ServerConnection, event: &Event) -> Result<Html> {
     let source = ListSource::for_partitions(server.clone(), &Link::default())?;
     let (mut end, reach) = (source.end_cursor().await?, PAGE_ROWS as u64 / 2);
     let (mut start, track) = (end.clone(), usize::from(event.partition_id.get()));
@@ -143,7 +143,7 @@ async fn render_transaction(server: ServerConnection, event: &Event) -> Result<M
         scan(&source, &start..&end, Direction::Newer, PAGE_ROWS, &Progress::default()).await?.rows;
     rows.retain(|row| row.transaction == event.transaction_id);
     if rows.len() < 2 {
-        return Ok(Markup::default());
+        return Ok(Html::default());
     }
     add_previews(&source, &mut rows).await?;
     Ok(html! {

@@ -1,7 +1,7 @@
 //! Consumer groups: their lag, their consumers and their parked streams.
 
 use futures_util::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::{GroupInfo, ParkedStream};
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 use sierradb_protocol::reply::GroupPartition;
@@ -65,7 +65,7 @@ pub(super) async fn fetch_infos(
     Ok(groups)
 }
 
-pub(super) fn render_summary(groups: &[GroupInfo]) -> Markup {
+pub(super) fn render_summary(groups: &[GroupInfo]) -> Html {
     table(
         "Consumer groups",
         "",
@@ -196,7 +196,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
 }
 
 /// Says how often the event that holds up a partition has failed. The server does not always know that event.
-pub(super) fn describe_failures(group: &GroupInfo, row: &GroupPartition) -> Markup {
+pub(super) fn describe_failures(group: &GroupInfo, row: &GroupPartition) -> Html {
     let partition = row.partition.get();
     let link = Link::to("group").with("group", &group.name).with("partition", partition);
     html! {
@@ -209,7 +209,7 @@ pub(super) fn describe_failures(group: &GroupInfo, row: &GroupPartition) -> Mark
     }
 }
 
-fn render_filter(group: &GroupInfo) -> Markup {
+fn render_filter(group: &GroupInfo) -> Html {
     if group.filter.is_empty() {
         html! { "all events" }
     } else {
@@ -219,14 +219,14 @@ fn render_filter(group: &GroupInfo) -> Markup {
 
 /// Warns if a group's filter contains wildcard characters, which are matched literally. Such a group gets no events and
 /// shows no lag, so nothing else reveals the mistake.
-fn filter_hints(group: &GroupInfo) -> Markup {
+fn filter_hints(group: &GroupInfo) -> Html {
     let (mut words, mut hints) = (group.filter.iter().map(|it| lossy_string(it)), Vec::new());
     while let Some(word) = words.next() {
         if matches!(word.as_str(), "NAME" | "PREFIX" | "TAG") {
             hints.extend(words.next().map(|value| wildcard_hint(&word.to_lowercase(), &value)));
         }
     }
-    html! { @for hint in hints.iter().filter(|it| !it.0.is_empty()).take(SHOWN_HINTS) { (hint) } }
+    html! { @for hint in hints.iter().filter(|it| !(*it).clone().into_string().is_empty()).take(SHOWN_HINTS) { (hint) } }
 }
 
 fn heat_class(lag: u64) -> String {

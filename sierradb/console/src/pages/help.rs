@@ -1,6 +1,6 @@
 //! The console's page of the manual. It is part of the binary, because no page may load anything from another host.
 
-use maud::{PreEscaped, html};
+use maud::{Html, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 use crate::page_request::Content;
@@ -31,5 +31,5 @@ pub(super) fn show() -> Content {
     }
     let mut escaped = String::new();
     pulldown_cmark::html::push_html(&mut escaped, events.into_iter());
-    Content::Fixed(html! { article { (PreEscaped(escaped)) } })
+    Content::Fixed(html! { article { (Html::from_already_escaped(escaped)) } })
 }

@@ -1,6 +1,6 @@
 //! The page that lists the retention rules, and the consumer groups that keep each rule from trimming events.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_protocol::GroupName;
 use sierradb_protocol::reply::ListedRule;
 
@@ -39,7 +39,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
     }))
 }
 
-fn render_rule(ListedRule { rule, held_by, .. }: &ListedRule) -> Markup {
+fn render_rule(ListedRule { rule, held_by, .. }: &ListedRule) -> Html {
     let age = |ms| if ms < 1_000 { format!("{ms} ms") } else { seconds(ms / 1_000) };
     html! {
         tr {

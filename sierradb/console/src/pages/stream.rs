@@ -1,6 +1,6 @@
 //! The events of one stream, or its *story*: the events of all streams with its partition key.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::{StreamInfo, Value};
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 
@@ -100,7 +100,7 @@ async fn render(visit: &mut PageRequest, failed: Option<FailedJump<'_>>) -> Resu
     table::show(visit, &heading, &empty).await
 }
 
-fn render_missing(visit: &PageRequest, id: &str, may_append: bool) -> Markup {
+fn render_missing(visit: &PageRequest, id: &str, may_append: bool) -> Html {
     html! {
         h1 { (user_text(id)) }
         p.empty {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::Value;
 use tokio::time::Instant;
 
@@ -56,7 +56,7 @@ impl Traffic {
         self.last = Some((Instant::now(), totals));
     }
 
-    pub(super) fn charts(&mut self) -> Markup {
+    pub(super) fn charts(&mut self) -> Html {
         html! { div.charts #charts { @for (noun, [rates, latencies]) in ["Append", "Read"].into_iter().zip(&mut self.series) {
             (chart(&format!("{noun}s per second"), rates.make_contiguous(), count))
             (chart(&format!("{noun} latency, p99"), latencies.make_contiguous(), micros))

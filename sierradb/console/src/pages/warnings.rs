@@ -1,6 +1,6 @@
 //! The warnings on the overview page. They use the same thresholds as the packaged alert rules.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use sierradb_client::{GroupInfo, Value};
 use sierradb_protocol::limits::GROUP_TRIES_WARNED;
 
@@ -21,7 +21,7 @@ const DISK_FREE_BYTES: u64 = 2 << 30;
 
 #[derive(Default)]
 pub(super) struct Warnings {
-    lines: Vec<Markup>,
+    lines: Vec<Html>,
     /// The time of `check_server`.
     now_secs: u64,
     /// Descriptions of the parts that the console could not check for problems, such as "the replicas".
@@ -146,11 +146,11 @@ impl Warnings {
         }
     }
 
-    fn add(&mut self, class: &str, section: &str, sentence: &Markup) {
+    fn add(&mut self, class: &str, section: &str, sentence: &Html) {
         self.lines.push(html! { li.notice.(class) { span { (sentence) } a.end href={ "./help#" (section) } { "What to do" } } });
     }
 
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         html! { ul #attention {
             @for line in &self.lines { (line) }
             @if !self.unchecked.is_empty() {

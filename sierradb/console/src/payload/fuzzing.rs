@@ -15,7 +15,8 @@ pub fn check_payload(bytes: &[u8]) {
     for markup in PayloadFormat::ALL.into_iter().filter_map(|decoding| decoding.render(bytes)) {
         let own = ["span class=\"", "/span>", "a href=\"./search?q=", "/a>"];
         let is_own = |tag: &str| own.iter().any(|it| tag.starts_with(it));
-        assert!(markup.0.split('<').skip(1).all(is_own), "{}", markup.0);
+        let markup = markup.into_string();
+        assert!(markup.split('<').skip(1).all(is_own), "{markup}");
     }
     if let Some(text) = PayloadFormat::Json.decode(bytes) {
         let mut indented = String::new();

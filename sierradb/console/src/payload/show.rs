@@ -1,6 +1,6 @@
 //! Guesses the format of a payload, and renders it. Only the bytes that are shown are processed.
 
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, ToHtml, html};
 use serde::de::IgnoredAny;
 use uuid::Uuid;
 use uuid::fmt::Hyphenated;
@@ -82,7 +82,7 @@ impl PayloadFormat {
     }
 
     /// Decodes the bytes and renders them as HTML. Returns `None` if they are not valid in this format.
-    pub(crate) fn render(self, bytes: &[u8]) -> Option<Markup> {
+    pub(crate) fn render(self, bytes: &[u8]) -> Option<Html> {
         let text = self.decode(bytes)?;
         if matches!(self, Self::Text | Self::Hex) {
             return Some(link_uuids(&text));
@@ -90,11 +90,11 @@ impl PayloadFormat {
         let mut escaped = String::new();
         indent(&text, &mut |piece, class| match class {
             Some(class) => {
-                html! { span class=(class) { (link_uuids(piece)) } }.render_to(&mut escaped)
+                escaped += &html! { span class=(class) { (link_uuids(piece)) } }.into_string();
             }
-            None => piece.render_to(&mut escaped),
+            None => escaped += &piece.to_html().into_string(),
         });
-        Some(PreEscaped(escaped))
+        Some(Html::from_already_escaped(escaped))
     }
 }
 
@@ -116,7 +116,7 @@ fn hex_line((number, bytes): (usize, &[u8])) -> String {
 }
 
 /// Renders text in which each UUID is a link to the event, stream or tag that it names.
-fn link_uuids(text: &str) -> Markup {
+fn link_uuids(text: &str) -> Html {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '-';
     let show_line = |line: &str| line.split('\t').map(visible).collect::<Vec<_>>().join("\t");
     let text = text.split('\n').map(show_line).collect::<Vec<_>>().join("\n");

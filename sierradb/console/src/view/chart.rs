@@ -1,6 +1,6 @@
 //! A line chart as SVG. The newest sample is at the right edge.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::limits::CHART_SAMPLES;
 
@@ -10,7 +10,7 @@ const HEIGHT: u64 = 1_000;
 const MIN_SAMPLES: usize = 20;
 
 /// Renders a line chart. A `None` sample, where there was nothing to measure, leaves a gap.
-pub(crate) fn chart(title: &str, samples: &[Option<u64>], format: fn(u64) -> String) -> Markup {
+pub(crate) fn chart(title: &str, samples: &[Option<u64>], format: fn(u64) -> String) -> Html {
     let peak = samples.iter().flatten().copied().max();
     let width = samples.len().clamp(MIN_SAMPLES, CHART_SAMPLES);
     let y = |value: u64| HEIGHT - value.saturating_mul(HEIGHT) / peak.unwrap_or(0).max(1);

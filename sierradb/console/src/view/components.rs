@@ -1,6 +1,6 @@
 //! Small HTML components that several pages share.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sierradb_protocol::{Syntax, quote_word};
 
 use super::format::{count, user_text, user_texts};
@@ -12,41 +12,41 @@ use crate::server::ServerConnection;
 
 /// Renders a link that looks like a button. Without a `target` it is disabled instead of hidden, so that the layout
 /// does not shift.
-pub(crate) fn button(label: &str, target: Option<Link>) -> Markup {
+pub(crate) fn button(label: &str, target: Option<Link>) -> Html {
     html! { a.button role="link" aria-disabled=(target.is_none()) href=[target] { (label) } }
 }
 
-pub(crate) fn tab(label: &str, target: &Link, is_current: bool) -> Markup {
+pub(crate) fn tab(label: &str, target: &Link, is_current: bool) -> Html {
     html! { a.button href=(target) aria-current=[is_current.then_some("true")] { (label) } }
 }
 
 /// Renders a table that can be scrolled horizontally in a narrow window, including with the keyboard.
-pub(crate) fn table(label: &str, class: &str, content: &Markup) -> Markup {
+pub(crate) fn table(label: &str, class: &str, content: &Html) -> Html {
     html! { div.table role="region" aria-label=(label) tabindex="0" { table class=(class) { (content) } } }
 }
 
-pub(crate) fn labelled_value(label: &str, value: impl Render) -> Markup {
+pub(crate) fn labelled_value(label: &str, value: impl ToHtml) -> Html {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
 /// Renders a labelled text field, prefilled with the parameter `name` from `values`.
-pub(crate) fn input(label: &str, name: &str, values: &Link, hint: &str) -> Markup {
+pub(crate) fn input(label: &str, name: &str, values: &Link, hint: &str) -> Html {
     html! { label { (label) input name=(name) value=[values.get(name)] placeholder=(hint) autocomplete="off" spellcheck="false"; } }
 }
 
-pub(crate) fn tags(tags: &[String]) -> Markup {
+pub(crate) fn tags(tags: &[String]) -> Html {
     html! { @for tag in tags { a.tag href=(Link::to("events").with("tag", tag)) { (user_text(tag)) } " " } }
 }
 
 /// If the user may read only some stream prefixes, renders a notice that the list is limited to those prefixes.
-pub(crate) fn scope_notice(server: &ServerConnection) -> Markup {
+pub(crate) fn scope_notice(server: &ServerConnection) -> Html {
     html! { @if let Some(prefixes) = server.prefixes.as_ref().filter(|it| !it.is_empty()) {
         span.muted { "only streams that begin with " (user_texts(prefixes, ", ")) }
     } }
 }
 
 /// If `value` contains `*` or `?`, renders a warning that it is matched literally. `kind` is "prefix", "name" or "tag".
-pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Markup {
+pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Html {
     let found = value.char_indices().find(|(_, letter)| matches!(letter, '*' | '?'));
     html! { @if let Some((at, wildcard)) = found {
         p.notice.warn.wildcard { span {
@@ -64,7 +64,7 @@ pub(crate) async fn cli_command(
     visit: &PageRequest,
     server: &ServerConnection,
     arguments: &[&str],
-) -> Result<Option<Markup>> {
+) -> Result<Option<Html>> {
     if !server.may(arguments).await? {
         return Ok(None);
     }
@@ -82,14 +82,11 @@ pub(crate) async fn cli_command(
 }
 
 /// Renders the link to the form that appends an event, if the visitor's user may use it.
-pub(crate) fn append_button(visit: &PageRequest) -> Markup {
+pub(crate) fn append_button(visit: &PageRequest) -> Html {
     html! { @if visit.permitted_pages().contains("append") { (button("Append an event", Some(Link::to("append")))) } }
 }
 
-pub(crate) async fn empty_database(
-    visit: &PageRequest,
-    server: &ServerConnection,
-) -> Result<Markup> {
+pub(crate) async fn empty_database(visit: &PageRequest, server: &ServerConnection) -> Result<Html> {
     let append = ["EAPPEND", "user-1", "UserRegistered", "PAYLOAD", r#"{"name":"Alice"}"#];
     let command = cli_command(visit, server, &append).await?;
     Ok(html! { div.empty {
@@ -106,7 +103,7 @@ pub(crate) fn paginate<'a, T>(
     items: &'a [T],
     link: &Link,
     parameter: &str,
-) -> Result<(&'a [T], Markup)> {
+) -> Result<(&'a [T], Html)> {
     let pages = items.len().div_ceil(PAGE_ROWS).max(1);
     let page = link.parse_param(parameter)?.unwrap_or(1).clamp(1, pages);
     let links = html! { @if pages > 1 { div.toolbar {

@@ -1,7 +1,7 @@
 //! Formats numbers, times and names.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The number of characters at the end of a stream id that stay visible. `.split` in the style sheet leaves room for them.
 const ID_TAIL_LEN: usize = 8;
@@ -50,7 +50,7 @@ fn scale_to_unit(value: u64, smallest: &str, units: &[(u64, &str)]) -> String {
 }
 
 /// Formats a time in UTC, in a form that the console's input fields accept.
-pub(crate) fn time(time_ms: u64) -> Markup {
+pub(crate) fn time(time_ms: u64) -> Html {
     let Ok(Ok(time)) = i64::try_from(time_ms).map(Timestamp::from_millisecond) else {
         return html! { (time_ms) };
     };
@@ -59,7 +59,7 @@ pub(crate) fn time(time_ms: u64) -> Markup {
 
 /// Renders user-supplied text. It keeps its spaces and marks those at its ends, and right-to-left letters do not reorder
 /// the surrounding text.
-pub(crate) fn user_text(text: &str) -> Markup {
+pub(crate) fn user_text(text: &str) -> Html {
     let text = visible(text);
     let (before, rest) = text.split_at(text.len() - text.trim_start().len());
     let (middle, after) = rest.split_at(rest.trim_end().len());
@@ -68,7 +68,7 @@ pub(crate) fn user_text(text: &str) -> Markup {
 }
 
 /// Renders a list of user-supplied texts, which stay in their order whatever their direction.
-pub(crate) fn user_texts(texts: impl IntoIterator<Item: AsRef<str>>, separator: &str) -> Markup {
+pub(crate) fn user_texts(texts: impl IntoIterator<Item: AsRef<str>>, separator: &str) -> Html {
     html! { @for (index, text) in texts.into_iter().enumerate() {
         @if index > 0 { (separator) }
         (user_text(text.as_ref()))
@@ -76,7 +76,7 @@ pub(crate) fn user_texts(texts: impl IntoIterator<Item: AsRef<str>>, separator: 
 }
 
 /// Like [`user_text`], but the strings of JSON stay in their order.
-pub(crate) fn payload_preview(text: &str) -> Markup {
+pub(crate) fn payload_preview(text: &str) -> Html {
     if text.is_ascii() || !text.starts_with(['{', '[']) {
         return user_text(text);
     }
@@ -100,7 +100,7 @@ pub(crate) fn quoted(text: &str) -> String {
 ///
 /// The enclosing link needs the id as its `title`. Screen readers get that instead of the two parts, which they would
 /// read as two words.
-pub(crate) fn stream_id(text: &str) -> Markup {
+pub(crate) fn stream_id(text: &str) -> Html {
     // Text in other scripts stays whole, because a split could break its letters or its direction.
     let is_plain =
         text.bytes().all(|it| it.is_ascii_graphic() || it == b' ') && text == text.trim();

@@ -1,6 +1,6 @@
 //! The layout that all pages share, and the progress reports, errors and login form that can replace their content.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format::{count, user_text};
 use crate::error::PageError;
@@ -41,11 +41,12 @@ pub(crate) fn document_start(route: &Route, visit: &PageRequest) -> String {
     } };
     format!(
         "<!DOCTYPE html><html lang=\"en\"><head>{}</head><body>{}<main id=\"main\"><p id=\"stale\" role=\"status\"></p>",
-        head.0, header.0
+        head.into_string(),
+        header.into_string()
     )
 }
 
-pub(crate) fn progress(progress: Option<(u64, u64)>) -> Markup {
+pub(crate) fn progress(progress: Option<(u64, u64)>) -> Html {
     html! { label.progress {
         @if let Some((done, total)) = progress {
             "Searched " (count(done)) " of " (count(total)) " events…" progress value=(done) max=(total) {}
@@ -55,14 +56,14 @@ pub(crate) fn progress(progress: Option<(u64, u64)>) -> Markup {
     } }
 }
 
-pub(crate) fn error_notice(error: &PageError) -> Markup {
+pub(crate) fn error_notice(error: &PageError) -> Html {
     let is_expected =
         matches!(error, PageError::Denied(_) | PageError::NotFound(_) | PageError::Trimmed);
     html! { p.notice.bad[!is_expected] { (error) } }
 }
 
 /// Renders the links that lead on from an error: to the stream or group of the request, and to a page of the menu.
-pub(crate) fn ways_on(route: &Route, visit: &PageRequest, error: &PageError) -> Markup {
+pub(crate) fn ways_on(route: &Route, visit: &PageRequest, error: &PageError) -> Html {
     let link = &visit.link;
     let subject = match (link.get("group"), link.get("stream")) {
         (Some(_), _) => Some(("Show the group", link.only(&["group"]).with_page("group"))),
@@ -80,7 +81,7 @@ pub(crate) fn ways_on(route: &Route, visit: &PageRequest, error: &PageError) -> 
     } }
 }
 
-pub(crate) fn login_form(user: Option<&str>, next: &Link, problem: Option<&str>) -> Markup {
+pub(crate) fn login_form(user: Option<&str>, next: &Link, problem: Option<&str>) -> Html {
     html! { form.card.login method="post" action="./login" {
         h1 { "Log in" }
         p.muted { "Use your SierraDB user. The console can do only what that user may do." }
