@@ -21,7 +21,6 @@ use crate::peers::Peers;
 use crate::read::ReadRouter;
 use crate::replication::Replicas;
 
-
 /// Takes the snapshots of backups, and reads their frames.
 pub(crate) struct Backups {
     cx: Arc<NodeContext>,
