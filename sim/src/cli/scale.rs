@@ -1,10 +1,7 @@
 //! `sim scale`: prints the messages and round trips of clusters of several sizes.
 
-use std::path::PathBuf;
-
 use super::args::watch::Stopwatch;
 use super::args::{CliError, parse_seed, print_line};
-use crate::files;
 use crate::scale::Report;
 
 #[derive(Debug, clap::Args)]
@@ -15,9 +12,6 @@ pub(super) struct ScaleArgs {
     /// The seed of every cluster.
     #[arg(long, default_value = "0", value_parser = parse_seed)]
     seed: u64,
-    /// Also writes the figures to this file, for `cargo ci bench --simulated`.
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
 }
 
 pub(super) fn run(args: ScaleArgs) -> Result<u8, CliError> {
@@ -33,8 +27,5 @@ pub(super) fn run(args: ScaleArgs) -> Result<u8, CliError> {
     print_line(&report.table());
     violations.extend(report.violations());
     violations.iter().for_each(|it| print_line(&format!("FAIL {it}")));
-    if let Some(path) = args.out {
-        files::write(&path, &report.json()).map_err(|source| CliError::File { path, source })?;
-    }
     Ok(u8::from(!violations.is_empty()))
 }

@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
-
 use super::cluster::Cluster;
 use super::{appends, commands};
 use crate::violation::{CheckResult, Violation};
@@ -82,16 +80,6 @@ impl Report {
             lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("{cell:>8}"));
         }
         lines.join("\n")
-    }
-
-    /// Formats the figures as a JSON array of `[name, nodes, value]`, from which `cargo ci bench` draws its chart.
-    pub fn json(&self) -> String {
-        let points = self.0.iter().flat_map(|(nodes, figures)| {
-            figures
-                .iter()
-                .filter_map(move |it| Some(json!([it.name, nodes, it.value.as_ref().ok()?])))
-        });
-        Value::from_iter(points).to_string()
     }
 }
 

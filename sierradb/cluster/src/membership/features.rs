@@ -12,8 +12,8 @@
 //! features, and how an interrupted attempt is completed.
 //!
 //! Each node confirms with the version of its node table, which must equal the asker's, so that no new member is
-//! missed. If a node is down or lacks the feature, the request fails and changes nothing. The founders of a cluster run
-//! the protocol at once, and leave the remaining flags to their first use if they do not succeed within ten seconds.
+//! missed. If a node is down or lacks the feature, the request fails and changes nothing. The founders of a cluster try
+//! for up to ten seconds before they serve clients.
 //!
 //! # Invariant
 //!

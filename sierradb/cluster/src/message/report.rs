@@ -1,5 +1,4 @@
-//! The replica status report that each node sends to all other nodes. A node sends reports only if the membership has
-//! changed, a replica is missing, or its disk has a problem.
+//! The replica status report that each node sends to all other nodes.
 
 use std::collections::BTreeMap;
 

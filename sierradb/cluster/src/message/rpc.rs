@@ -250,15 +250,15 @@ pub(crate) struct WireAppendResult {
 impl Serialize for WireAppendResult {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut out = SmallVec::<u8, 96>::new();
-        out.extend_from_slice(self.partition_key.as_bytes());
-        out.extend_from_slice(&self.partition_id.to_le_bytes());
-        out.extend_from_slice(&self.first_partition_sequence.to_le_bytes());
-        out.extend_from_slice(&self.last_partition_sequence.to_le_bytes());
+        out.extend_from_slice_copy(self.partition_key.as_bytes());
+        out.extend_from_slice_copy(&self.partition_id.to_le_bytes());
+        out.extend_from_slice_copy(&self.first_partition_sequence.to_le_bytes());
+        out.extend_from_slice_copy(&self.last_partition_sequence.to_le_bytes());
         out.push(u8::from(self.duplicate));
         for (event_id, stream_version, timestamp_ns) in &self.events {
-            out.extend_from_slice(event_id.as_bytes());
-            out.extend_from_slice(&stream_version.to_le_bytes());
-            out.extend_from_slice(&timestamp_ns.to_le_bytes());
+            out.extend_from_slice_copy(event_id.as_bytes());
+            out.extend_from_slice_copy(&stream_version.to_le_bytes());
+            out.extend_from_slice_copy(&timestamp_ns.to_le_bytes());
         }
         serializer.serialize_bytes(&out)
     }

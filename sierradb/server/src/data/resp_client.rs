@@ -148,7 +148,7 @@ impl RespClient {
             error => error,
         })?;
         let Ok(hello) = HelloReply::read(&hello) else {
-            return Err(peer.connection_error("the server is not SierraDB"));
+            return Err(peer.connection_error("the server is not SierraDB 0.8.0 or later"));
         };
         if hello.version.split('.').map_while(|it| it.parse::<u32>().ok()).lt(SERVER_VERSION_MIN) {
             return Err(RespError::OldServer { address: peer.address, version: hello.version });

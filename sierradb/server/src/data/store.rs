@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Origin};
 use sierradb::note::NoteStream;
 use sierradb::{
     AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,

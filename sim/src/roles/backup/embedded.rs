@@ -6,8 +6,7 @@
 
 use sierradb::Database;
 use sierradb::backup::{
-    BackupError, BackupOptions, Location, Origin, Pace, RestoreOptions, back_up_to, inspect,
-    restore_from,
+    BackupError, BackupOptions, Location, RestoreOptions, back_up_to, inspect, restore_from,
 };
 use sierradb_io::{Io, Prng};
 

@@ -225,7 +225,6 @@ impl Origin for RemoteSource<'_> {
                 self.has_failed_to_record = false;
                 return;
             }
-            Err(error) if is_unsupported(&error) => return, // such a server has nothing to show
             Err(error) if error.is_transient() && self.is_following => return,
             Err(RespError::Refused { code: ErrorCode::NoPerm, .. }) => {
                 "the user lacks the permission; grant it with ACL SETUSER <user> +ebackup|done"
@@ -290,19 +289,5 @@ fn unexpected_reply() -> BackupError {
 }
 
 fn to_backup_error(error: RespError) -> BackupError {
-    BackupError::Origin(match is_unsupported(&error) {
-        true => {
-            "the server's version does not support this kind of backup; upgrade the server first"
-                .into()
-        }
-        false => error.into(),
-    })
-}
-
-/// Returns whether the server is too old for a request.
-fn is_unsupported(error: &RespError) -> bool {
-    let RespError::Refused { code: ErrorCode::Err, text } = error else { return false };
-    ["unknown command", "unknown subcommand", "wrong number of arguments"]
-        .iter()
-        .any(|it| text.starts_with(it))
+    BackupError::Origin(error.into())
 }

@@ -126,7 +126,7 @@ impl<'a> Remover<'a> {
         self.erase(erasures, tell).await.map_err(RemovalError::Erase)
     }
 
-    /// No consumer group needs placeholders, so the trims are forced.
+    /// No consumer group needs placeholders, so the trims are forced, unless the server is 0.8.0 and lacks that option.
     async fn trim(&mut self, trims: Vec<ETrim>, tell: PrintFn<'_>) -> Result<(), RespError> {
         let forced = Vec::from_iter(
             trims.iter().map(|it| Command::ETrim(ETrim { is_forced: true, ..it.clone() })),
