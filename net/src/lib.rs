@@ -29,8 +29,8 @@ use criterion as _;
 pub use budget::{OutputBudget, OutputLease};
 pub use connection::{Connection, IoEvent, ReadMode};
 pub use link::{
-    Admission, Candidate, DirectoryState, ForeignDial, ForeignNode, LinkOptions, LinkPort, Links,
-    ProbeError, Visited, host_and_port, is_same_machine, multiaddr, socket_addr,
+    Admission, Candidate, DirectoryState, ForeignDial, LinkOptions, LinkPort, Links, ProbeError,
+    Visited, host_and_port, is_same_machine, multiaddr, socket_addr,
 };
 #[cfg(feature = "libp2p")]
 pub use link::{MdnsMode, P2pOptions};

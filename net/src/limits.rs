@@ -168,6 +168,10 @@ pub const LINK_FOREIGN_EXPIRY: Duration = Duration::from_secs(15);
 /// Maximum number of remembered nodes of other clusters, for seeds and again for other addresses. More are ignored.
 pub const LINK_FOREIGN_NODES: usize = 16;
 
+/// Maximum number of remembered servers that have dialed without getting a link. More are ignored, so founders that
+/// outnumber it must list each other as seeds.
+pub const LINK_MAX_CALLERS: usize = 256;
+
 /// The least time between two warnings about the same problem with links.
 pub const LINK_WARN_INTERVAL: Duration = Duration::from_secs(30);
 

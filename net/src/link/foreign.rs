@@ -14,27 +14,21 @@ use crate::limits::{LINK_FOREIGN_EXPIRY, LINK_FOREIGN_NODES};
 
 /// The status of a node outside this cluster, according to its handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ForeignNode {
-    /// The node belongs to the cluster with this id.
-    Member(u128),
-    /// The node is about to create a cluster on its own.
-    Founder,
+pub(super) enum ForeignNode {
+    /// The node belongs to another cluster.
+    Member,
     /// The handshake failed, probably because the node has another cluster secret.
     Unauthenticated,
 }
 
 impl ForeignNode {
     fn is_member(self) -> bool {
-        matches!(self, Self::Member(_))
+        self == Self::Member
     }
 
     /// Classifies `peer`. Returns `None` for this process, for a node of its cluster, and for a node that wants to join.
     pub(super) fn classify(own: &Greeting, peer: &Greeting) -> Option<Self> {
-        match peer.node {
-            Links::UNASSIGNED => (peer.cluster == Links::FOUNDING && peer.boot_id != own.boot_id)
-                .then_some(Self::Founder),
-            _ => (peer.cluster != own.cluster).then_some(Self::Member(peer.cluster)),
-        }
+        (peer.node != Links::UNASSIGNED && peer.cluster != own.cluster).then_some(Self::Member)
     }
 }
 
@@ -106,8 +100,7 @@ mod tests {
     #[test]
     fn a_member_at_a_seed_is_remembered_until_another_node_answers_there() {
         sierradb_io::sim::run(1, |host| async move {
-            let (io, nodes, member) =
-                (host.boot(), ForeignNodes::default(), ForeignNode::Member(7));
+            let (io, nodes, member) = (host.boot(), ForeignNodes::default(), ForeignNode::Member);
             for number in 0..2 * LINK_FOREIGN_NODES {
                 nodes.record(&io, &number.to_string(), ContactKind::Other, Some(member));
             }

@@ -5,8 +5,9 @@
 //! The dialed node thereby learns that it started with an empty data directory because its real one is lost or not
 //! mounted.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use sierradb_io::{Io, Mono, NodeId};
 use tokio::sync::watch;
@@ -18,22 +19,17 @@ use super::introduction::dial_address;
 use super::links::{LinkContext, Links};
 use super::session;
 use super::transport::{DialError, PeerStream};
-use crate::limits::{LINK_DIAL_TIMEOUT, LINK_WARN_INTERVAL};
+use crate::limits::{LINK_DIAL_TIMEOUT, LINK_FOREIGN_EXPIRY, LINK_MAX_CALLERS, LINK_WARN_INTERVAL};
 
-/// An incoming connection from a node of another cluster.
+/// An incoming connection from a node of another cluster, which expected a member of its own at this node's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ForeignDial {
-    /// The connecting node expected to reach a member of its own cluster at this node's address.
-    ForMember {
-        /// The cluster id of the connecting node.
-        cluster: u128,
-        /// The node id that the connecting node expected to reach, or `None` if it dialed this address only as a seed.
-        node: Option<NodeId>,
-        /// The connecting node's listen address as a multiaddr, or an empty string if it is unknown.
-        from: String,
-    },
-    /// The connecting node authenticated with the cluster secret and then disconnected. It may belong to a cluster.
-    Unidentified,
+pub struct ForeignDial {
+    /// The cluster id of the connecting node.
+    pub cluster: u128,
+    /// The node id that the connecting node expected to reach, or `None` if it dialed this address only as a seed.
+    pub node: Option<NodeId>,
+    /// The connecting node's listen address as a multiaddr, or an empty string if it is unknown.
+    pub from: String,
 }
 
 /// Why no node of the wanted cluster was found at an address.
@@ -74,24 +70,25 @@ impl LogThrottle {
 }
 
 impl Links {
-    /// Whether a node of another cluster has connected.
-    pub fn has_foreign_dial(&self) -> bool {
-        self.shared.foreign_dials.borrow().is_some()
+    /// Returns the last connection from another cluster. One that names a node takes precedence.
+    pub fn last_foreign_dial(&self) -> Option<ForeignDial> {
+        self.shared.foreign_dials.borrow().clone()
     }
 
-    /// Returns the address of the last member of a cluster that has connected.
-    pub fn last_caller(&self) -> Option<String> {
-        match &*self.shared.foreign_dials.borrow() {
-            Some(ForeignDial::ForMember { from, .. }) if !from.is_empty() => Some(from.clone()),
-            _ => None,
-        }
+    /// Returns the addresses of the servers that have recently dialed this one without getting a link.
+    pub fn callers(&self) -> Vec<String> {
+        self.shared.recent_callers().keys().cloned().collect()
     }
 
     /// Waits for an incoming connection from another cluster that satisfies `is_wanted`.
     pub async fn wait_foreign_dial(&self, is_wanted: impl Fn(&ForeignDial) -> bool) -> ForeignDial {
         let mut calls = self.shared.foreign_dials.subscribe();
-        let call = calls.wait_for(|call| call.as_ref().is_some_and(&is_wanted)).await;
-        call.ok().and_then(|call| call.clone()).unwrap_or(ForeignDial::Unidentified) // the sender lives as long as `self`
+        let is_found = |call: &Option<ForeignDial>| call.as_ref().is_some_and(&is_wanted);
+        let call = calls.wait_for(is_found).await.ok().and_then(|call| call.clone());
+        match call {
+            Some(call) => call,
+            None => std::future::pending().await, // the sender lives as long as `self`
+        }
     }
 
     /// Checks that a node of `cluster` answers at `address` and has the same secret. Returns the multiaddr at which
@@ -148,21 +145,26 @@ impl LinkContext {
             );
         }
         self.foreign_dials.send_if_modified(|call| {
-            let is_news = node.is_some()
-                || !matches!(call, Some(ForeignDial::ForMember { node: Some(_), .. }));
+            let is_news = node.is_some() || call.as_ref().is_none_or(|it| it.node.is_none());
             if is_news {
-                *call = Some(ForeignDial::ForMember { cluster: peer.cluster, node, from });
+                *call = Some(ForeignDial { cluster: peer.cluster, node, from });
             }
             is_news
         });
     }
 
-    /// Records an incoming connection from a node that disconnected without sending its greeting.
-    pub(super) fn record_anonymous_dial(&self) {
-        self.foreign_dials.send_if_modified(|call| {
-            let is_first = call.is_none();
-            call.get_or_insert(ForeignDial::Unidentified);
-            is_first
-        });
+    pub(super) fn record_caller(&self, peer: &Greeting, ip: Option<IpAddr>) {
+        let Some(address) = dial_address(ip, peer.listen) else { return };
+        let mut callers = self.recent_callers();
+        if callers.len() < LINK_MAX_CALLERS || callers.contains_key(&address) {
+            callers.insert(address, self.io.clock().now());
+        }
+    }
+
+    fn recent_callers(&self) -> MutexGuard<'_, BTreeMap<String, Mono>> {
+        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.io.clock().now();
+        callers.retain(|_, met| now.since(*met) < LINK_FOREIGN_EXPIRY);
+        callers
     }
 }

@@ -1,12 +1,13 @@
 //! A node's connections to its peers. Every node dials all known peers, and one connection per pair of nodes is kept.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sierradb_io::{
-    Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, NodeId, Proof, SendError, Shutdown,
+    Class, ClusterLink, Fut, Io, LinkEpoch, LinkEvent, Mono, NodeId, Proof, SendError, Shutdown,
     TaskName, site,
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -59,6 +60,8 @@ pub(super) struct LinkContext {
     pub(super) id_conflicts: Semaphore,
     pub(super) conflict_warning: LogThrottle,
     pub(super) foreign_dials: ForeignDials,
+    /// The listen address of each server that has dialed without getting a link, with the time of its last attempt.
+    pub(super) callers: Mutex<BTreeMap<String, Mono>>,
     pub(super) foreign_warning: LogThrottle,
     pub(super) foreign: ForeignNodes,
     /// Notified when a frame arrives or a link goes up or down.
@@ -72,14 +75,6 @@ impl Links {
     /// The node id of a process that has not joined a cluster. Such a process can only [probe](Self::probe) other nodes
     /// and wait for [incoming connections](Self::wait_foreign_dial) from a cluster.
     pub const UNASSIGNED: NodeId = NodeId(0);
-
-    /// The cluster id of an [unassigned](Self::UNASSIGNED) process that creates a database unless it finds a cluster.
-    pub const FOUNDING: u128 = 1;
-
-    /// Returns the seeds at which a node outside this cluster has recently answered.
-    pub fn foreign_seeds(&self) -> Vec<(String, ForeignNode)> {
-        self.shared.foreign.seeds(&self.shared.io)
-    }
 
     /// Sets what this [unassigned](Self::UNASSIGNED) process tells its [visitors](Self::visit).
     pub fn announce(&self, candidate: Candidate) {
@@ -142,6 +137,7 @@ impl Links {
             id_conflicts: Semaphore::new(LINK_MAX_ID_CONFLICTS),
             conflict_warning: LogThrottle::default(),
             foreign_dials: ForeignDials::new(None),
+            callers: Mutex::default(),
             foreign_warning: LogThrottle::default(),
             foreign: ForeignNodes::default(),
             event_ready: Notify::new(),
@@ -205,7 +201,7 @@ impl ClusterLink for Links {
     }
 
     fn foreign_seed(&self) -> Option<String> {
-        self.foreign_seeds().pop().map(|(address, _)| address)
+        self.shared.foreign.seeds(&self.shared.io).pop().map(|(address, _)| address)
     }
 
     fn set_waiting(&self, is_waiting: bool) {
@@ -316,11 +312,6 @@ impl LinkContext {
                     let foreign = ForeignNode::classify(&own, &peer);
                     self.foreign.record(&self.io, address, contact, foreign);
                 }
-                if own.node == Links::UNASSIGNED {
-                    // Without a greeting, the peer would take this process for a member.
-                    session::send_greeting(stream, own).await?;
-                    return Err("it has answered, but this server is not a member yet".to_owned());
-                }
                 let checked = own.check_peer(peer);
                 if matches!(checked, Err(GreetingError::Cluster | GreetingError::Unassigned)) {
                     let is_seed = matches!(
@@ -343,11 +334,10 @@ impl LinkContext {
             }
             Initiator::Remote(ip, _place) => {
                 session::send_greeting(stream, own).await?;
-                let peer = session::read_greeting(stream).await.inspect_err(|_| {
-                    if key.is_some() {
-                        self.record_anonymous_dial();
-                    }
-                })?;
+                let peer = session::read_greeting(stream).await?;
+                if peer.cluster != own.cluster || peer.node == Links::UNASSIGNED {
+                    self.record_caller(&peer, ip);
+                }
                 if peer.cluster != own.cluster {
                     self.record_foreign_dial(&peer, ip);
                 }

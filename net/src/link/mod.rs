@@ -40,7 +40,6 @@ pub use address::{host_and_port, multiaddr, socket_addr};
 pub use admission::{Admission, is_same_machine};
 #[cfg(feature = "libp2p")]
 pub use discovery::MdnsMode;
-pub use foreign::ForeignNode;
 pub use foreign_dials::{ForeignDial, ProbeError};
 pub use handshake::{Candidate, DirectoryState};
 pub use links::{LinkOptions, Links};

@@ -433,6 +433,28 @@ fn dialing_a_node_at_two_addresses_at_once_creates_one_link() {
 }
 
 #[test]
+fn a_node_answers_simultaneous_visits_to_two_of_its_addresses() {
+    run_with(1, SimConfig::default(), |world| async move {
+        let io = world.boot();
+        let host = tcp_links(io.clone(), test_address(1), options(1)).await;
+        let port = LinkPort::bind(io.clone(), test_address(2)).await.unwrap();
+        let unassigned = LinkOptions { node: Links::UNASSIGNED, cluster: 0, ..options(0) };
+        let visitor =
+            Links::start(io.clone(), unassigned, Arc::new(AliasTransport(io.clone(), port)));
+        let greet = async {
+            io.sleep(Duration::from_millis(500)).await;
+            while let Some(event) = io.timeout(Duration::from_secs(1), host.recv()).await {
+                if let LinkEvent::Up { peer, .. } = event {
+                    host.try_send(peer, Class::Rpc, "hello".into()).unwrap();
+                }
+            }
+        };
+        let (one, other, ()) = tokio::join!(visitor.visit("one"), visitor.visit("other"), greet);
+        assert!(one.is_ok() && other.is_ok(), "{one:?} {other:?}");
+    });
+}
+
+#[test]
 fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
     run_with(1, SimConfig::default(), |world| async move {
         let io = world.boot();
@@ -440,7 +462,7 @@ fn unassigned_node_learns_its_expected_node_id_from_a_member_that_dials_it() {
         let empty = tcp_links(io.clone(), test_address(1), unassigned).await;
         let _member = process_of_node_2(&io, 2).await;
         let from = super::multiaddr(test_address(2));
-        let expected = ForeignDial::ForMember { cluster: 7, node: Some(NodeId(1)), from };
+        let expected = ForeignDial { cluster: 7, node: Some(NodeId(1)), from };
         assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);
     });
 }
@@ -454,7 +476,7 @@ fn unassigned_node_dialed_as_a_seed_learns_the_cluster_id_but_no_node_id() {
         let seeded = LinkOptions { seeds: vec![super::multiaddr(test_address(1))], ..options(2) };
         let _member = tcp_links(io.clone(), test_address(2), seeded).await;
         let from = super::multiaddr(test_address(2));
-        let expected = ForeignDial::ForMember { cluster: 7, node: None, from };
+        let expected = ForeignDial { cluster: 7, node: None, from };
         assert_eq!(empty.wait_foreign_dial(|_| true).await, expected);
     });
 }

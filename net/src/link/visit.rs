@@ -68,32 +68,44 @@ impl Links {
                 Some(Err(DialError::Failed(cause))) => return Err(ProbeError::Unreachable(cause)),
                 None => return Err(ProbeError::Unreachable("timed out".to_owned())),
             };
-        let visited = io.timeout(LINK_DIAL_TIMEOUT, self.identify(&mut wire)).await;
+        let visited = io.timeout(LINK_DIAL_TIMEOUT, self.identify(&mut wire, address)).await;
         visited.unwrap_or_else(|| Err(ProbeError::Handshake("timed out".to_owned())))
     }
 
-    async fn identify(&self, wire: &mut PeerStream) -> Result<Visited, ProbeError> {
+    async fn identify(&self, wire: &mut PeerStream, address: &str) -> Result<Visited, ProbeError> {
         let own = self.shared.own;
         let peer = session::read_greeting(&mut wire.stream).await.map_err(ProbeError::Handshake)?;
         if (peer.boot_id, peer.node) == (own.boot_id, own.node) {
             return Ok(Visited::Own);
         }
         // Greet even a peer that is not admitted, so that both nodes log why they do not work together.
-        let answer = ask(wire, own, peer).await;
+        let answer = ask(wire, own, peer, visitor_id(own.boot_id, address)).await;
         self.shared.check_admission(wire, peer.node)?;
         answer.map_err(ProbeError::Handshake)
     }
 }
 
-async fn ask(wire: &mut PeerStream, own: Greeting, peer: Greeting) -> Result<Visited, CloseReason> {
+/// Returns the node id for a visit to `address`. A node keeps one link for each id, so simultaneous visits to two of its
+/// addresses would end each other if they had the same.
+fn visitor_id(boot_id: u64, address: &str) -> NodeId {
+    let mixed =
+        address.bytes().fold(boot_id, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+    NodeId(VISITOR_BIT | u32::try_from(mixed % u64::from(VISITOR_BIT)).unwrap_or(0))
+}
+
+async fn ask(
+    wire: &mut PeerStream,
+    own: Greeting,
+    peer: Greeting,
+    node: NodeId,
+) -> Result<Visited, CloseReason> {
     let (is_local, stream) = (wire.is_local(), &mut wire.stream);
     if peer.node == Links::UNASSIGNED {
-        // Without a greeting, the peer would take this process for a member.
+        // The greeting lets the peer visit this process in turn.
         session::send_greeting(stream, Greeting { node: Links::UNASSIGNED, ..own }).await?;
         return Ok(Visited::Unassigned { cluster: peer.cluster, candidate: peer.candidate });
     }
-    let random = u32::try_from(own.boot_id % u64::from(VISITOR_BIT)).unwrap_or(0);
-    let (node, listen) = (NodeId(VISITOR_BIT | random), SocketAddr::new(own.listen.ip(), 0));
+    let listen = SocketAddr::new(own.listen.ip(), 0);
     let visitor = Greeting { cluster: peer.cluster, node, listen, is_waiting: true, ..own };
     session::send_greeting(stream, visitor).await?;
     let mut bytes = BytesMut::new();

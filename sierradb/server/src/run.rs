@@ -401,7 +401,7 @@ pub(crate) async fn run_with_ready_hook(
 
 /// Returns whether `node` was removed, and joins again at its next start.
 fn will_rejoin(config: &Config, node: &Node) -> bool {
-    node.is_removed() && config.cluster.as_ref().is_some_and(|it| it.name_at_seeds().is_some())
+    node.is_removed() && config.cluster.as_ref().is_some_and(|it| it.has_name_and_seeds())
 }
 
 /// What the process of a removed node does.

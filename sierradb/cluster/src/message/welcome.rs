@@ -1,15 +1,14 @@
 //! The welcome message, which describes a cluster to a new node with an empty data directory before the node becomes a
 //! member.
 //!
-//! The new node gets this information from the member that it contacts to join, from a member that connects to it, or
-//! from a seed that it visits.
+//! The new node gets this information from the member that it contacts to join, or from a member that it visits.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb_io::{Class, ClusterLink, LinkEvent, NodeId};
+use sierradb_io::NodeId;
 use uuid::Uuid;
 
-use super::greeting::{Greeting, log_old_release, reachable_client_address};
+use super::greeting::{Greeting, reachable_client_address};
 use super::rpc::{Envelope, EnvelopeError, Rpc, always_some};
 use crate::topology::{ClusterSpec, NodeName, NodeState, NodeTable};
 
@@ -72,31 +71,6 @@ impl VisitedNode {
 }
 
 impl JoinInfo {
-    /// Waits for the first greeting from a cluster member on `link`, and builds a welcome from it for the data
-    /// directory with id `incarnation`. The local node id of `link` must be the id that the member expects at this
-    /// address. Returns `None` if the member's node table does not list that id.
-    pub async fn from_first_greeting(link: &dyn ClusterLink, incarnation: Uuid) -> Option<Self> {
-        link.set_waiting(true);
-        let mut is_logged = false;
-        loop {
-            let LinkEvent::Frame { peer, class: Class::Rpc, body, .. } = link.recv().await else {
-                continue;
-            };
-            let greeting = match Envelope::decode(&body) {
-                Ok(Envelope { content: Rpc::Greeting(greeting), .. }) => greeting,
-                Err(EnvelopeError::OldRelease) if !std::mem::replace(&mut is_logged, true) => {
-                    log_old_release(peer);
-                    continue;
-                }
-                Ok(_) | Err(_) => continue,
-            };
-            let address = link.address_of(peer).unwrap_or_default();
-            if let Some(welcome) = Self::from_greeting(greeting, peer, address) {
-                return welcome.for_node(link.local(), incarnation);
-            }
-        }
-    }
-
     /// Describes the cluster of `peer`, if its greeting has a node table.
     fn from_greeting(greeting: Greeting, peer: NodeId, address: String) -> Option<Self> {
         let table = greeting.table()?;

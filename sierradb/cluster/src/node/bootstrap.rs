@@ -141,7 +141,7 @@ impl JoiningNode<'_> {
                 && is_complete
                 && heard.too_old.is_empty()
                 && now >= earliest
-                && self.foreign_seed().is_none()
+                && self.link.foreign_seed().is_none()
             {
                 let others = heard.founders.iter().map(|(node, (_, it))| (node.0, it.incarnation));
                 let directories = others.chain([(own.0, self.record.incarnation)]).collect();
@@ -253,20 +253,13 @@ impl JoiningNode<'_> {
         Ok(None)
     }
 
-    /// Returns a seed that forbids creating a cluster. Clusters with names of their own may share seeds, unless their
-    /// nodes have names: such a node can belong to a cluster with any id.
-    fn foreign_seed(&self) -> Option<String> {
-        let may_share = !self.options.cluster_name.is_empty() && self.options.name.is_none();
-        self.link.foreign_seed().filter(|_| !may_share)
-    }
-
     fn log_waiting(&self, heard: &DiscoveredPeers, now: Mono) {
         let (node, dir) = (node_index(self.link.local()), self.options.dir.display());
         let missing = self.peers.iter().filter(|peer| !heard.founders.contains_key(peer));
         let missing: Vec<u32> = missing.copied().map(node_index).collect();
-        let (rename, separate) = match self.options.name {
-            Some(_) => ("with another --node-name", "remove the seed"),
-            None => ("without --node-index", "remove the seed or set cluster.name"),
+        let rename = match self.options.name {
+            Some(_) => "with another --node-name",
+            None => "with an unused --node-index and seeds, or with --join and no index,",
         };
         if heard.taken_at.is_some_and(|at| now.since(at) < WAIT_LOG_INTERVAL) {
             tracing::warn!(
@@ -284,9 +277,9 @@ impl JoiningNode<'_> {
             tracing::warn!(
                 "NO_DATABASE: data directory {dir} holds no database, and storage.allow_create is false, so this server waits for a member of an existing cluster and serves no clients. Check that the disk is mounted. If all nodes have lost their data, restore a backup. To create a new database, start once with storage.allow_create = true"
             );
-        } else if let Some(seed) = self.foreign_seed() {
+        } else if let Some(seed) = self.link.foreign_seed() {
             tracing::warn!(
-                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, {separate}. If that node is gone for good, restart this one"
+                "WRONG_CLUSTER: cannot create the cluster, because the seed {seed} belongs to another one, or has another cluster.secret or other fixed settings. Correct the settings, or use --join to enter that cluster. To create a separate cluster, remove the seed. If that node is gone for good, restart this one"
             );
         } else if !heard.replacements.is_empty() {
             tracing::warn!(
@@ -302,7 +295,7 @@ impl JoiningNode<'_> {
     fn greet(&self, peer: NodeId) {
         let mut greeting = self.options.greeting(self.record);
         // The other founders may have other settings, and must not create the cluster either.
-        greeting.is_stand_in |= self.foreign_seed().is_some() || !self.options.may_found;
+        greeting.is_stand_in |= self.link.foreign_seed().is_some() || !self.options.may_found;
         self.link.try_send(peer, Class::Rpc, greeting.encode()).unwrap_or_default();
     }
 }

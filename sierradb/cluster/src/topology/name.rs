@@ -27,6 +27,11 @@ pub struct InvalidNodeName(String);
 pub(crate) struct Names(BTreeMap<NodeId, NodeName>);
 
 impl NodeName {
+    /// Returns the default name of the node with this index.
+    pub fn of_index(index: u16) -> Self {
+        Self(format!("node-{index}"))
+    }
+
     /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0

@@ -2,8 +2,9 @@
 //!
 //! [`start`] compares the settings with the membership that the data directory records, and decides whether the server is
 //! single-node, founds a cluster, joins one or resumes as a member. `bootstrap` makes that decision for a directory that is not a
-//! member yet, with `named` and `survey` if the node has a name. `links` owns the cluster port, and `join` asks an existing node for admission.
-//! `cluster_name` checks the name of a member, and `seeds` keeps a copy from dialing the original cluster.
+//! member yet, from the answers that `survey` collects, and `waiting` runs until the cluster has accepted the directory.
+//! `links` owns the cluster port, and `join` asks an existing node for admission. `cluster_name` checks the name of a
+//! member, and `seeds` keeps a copy from dialing the original cluster.
 //!
 //! Invariants:
 //! - A directory that has peers never starts as a single-node server, because its history would diverge from theirs.
@@ -16,9 +17,9 @@ mod cluster_name;
 pub(crate) mod join;
 pub(crate) mod key_rule;
 mod links;
-mod named;
 mod seeds;
 mod survey;
+mod waiting;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -96,7 +97,7 @@ pub(crate) async fn start(
             // a new node.
             Err(StartError::Join(JoinError::NothingToReplace { .. }))
                 if cluster.join.is_some() && cluster.index.is_none()
-                    || cluster.name_at_seeds().is_some() =>
+                    || cluster.is_found_by_name() && !cluster.has_only_mdns() =>
             {
                 io.sleep(bootstrap::RETRY_PAUSE).await;
             }
@@ -130,21 +131,25 @@ async fn start_on_port(
     stop: &Shutdown,
 ) -> Result<Started, StartError> {
     let known = Node::stored_membership(io, &config.dir).await?;
-    let asks_seeds = cluster.name_at_seeds().is_some();
-    let member = known.as_ref().filter(|it| it.is_member && !(it.is_removed && asks_seeds));
+    let (by_name, has_name_and_seeds) = (cluster.is_found_by_name(), cluster.has_name_and_seeds());
+    let member = known.as_ref().filter(|it| it.is_member && !(it.is_removed && has_name_and_seeds));
     let is_name_confirmed = match member {
         Some(member) => cluster_name::check(io, config, cluster, port, member).await?,
         None => false,
     };
     let is_lone = |it: &StoredMembership| !it.has_peers && !it.has_changed && it.charter.is_some();
-    let found = match member.filter(|it| !(asks_seeds && is_lone(it))) {
+    // The number of such a node need not be its index, and its settings need not be those of the founders.
+    let follows_record = |it: &StoredMembership| {
+        let is_free = |charter| has_name_and_seeds || !is_founders_place(it.node, charter);
+        by_name && it.charter.as_ref().is_some_and(is_free)
+    };
+    let found = match member.filter(|it| !(by_name && is_lone(it))) {
         None => {
             let bootstrapper =
                 Bootstrapper::new(io, config, cluster, port, client_port, known.as_ref());
             bootstrapper.find_cluster(stop).await?
         }
-        // Whether this node was a founder does not matter any more, unless release 0.4.0 wrote its record.
-        Some(member) if asks_seeds && member.charter.is_some() => Beginning::First,
+        Some(member) if follows_record(member) => Beginning::First,
         Some(_) => Beginning::Configured,
     };
     let (is_first, welcome) = match found {
@@ -156,9 +161,10 @@ async fn start_on_port(
     let told = welcome.as_ref().and_then(JoinInfo::cluster_name);
     let recorded = member.filter(|_| !is_name_confirmed).and_then(|it| it.cluster_name.as_deref());
     let name = told.or(recorded);
-    if let Some(name) =
-        name.filter(|_| !cluster.is_name_chosen && (cluster.count == 1 || asks_seeds))
-    {
+    if let Some(name) = name.filter(|_| {
+        !cluster.is_name_chosen
+            && (cluster.count == 1 || has_name_and_seeds || by_name && (is_first || told.is_some()))
+    }) {
         name.clone_into(&mut cluster.name);
         config.shown.insert("cluster.name", name.to_owned());
     }
@@ -201,7 +207,13 @@ async fn start_on_port(
         may_create?;
         key_rule::create_data_dir(io, config).await?;
     }
-    let is_founding = matches!(beginning, BootstrapMode::Together { .. }) && asks_seeds;
+    let is_together = matches!(beginning, BootstrapMode::Together { .. });
+    let is_founding = is_together && !cluster.has_only_mdns();
+    // The number of a founder implies its default name, which therefore is not recorded.
+    let is_name_implied = match &beginning {
+        BootstrapMode::Joining(welcome) => is_founders_place(own, welcome.charter()),
+        BootstrapMode::Together { .. } | BootstrapMode::Alone { .. } => is_together,
+    };
     let to_replace = match &beginning {
         BootstrapMode::Joining(it) if cluster.auto_replace && !it.is_admitted() => Some(it.clone()),
         _ => None,
@@ -220,7 +232,7 @@ async fn start_on_port(
         may_found,
         first_start_wait: port.discovery_timeout(),
         zone: cluster.zone.clone(),
-        name: cluster.node_name.clone(),
+        name: if is_name_implied { cluster.node_name.clone() } else { cluster.sought_name() },
         replace_after: cluster.replace_after,
         copy_bytes_per_second: cluster.copy_bytes_per_second,
         ..NodeOptions::new(config.dir.clone(), config.database.clone(), beginning)
@@ -230,7 +242,7 @@ async fn start_on_port(
             if known.is_none() && voters == [1] =>
         {
             let text = format!(
-                "data directory {} was restored, or belongs to a single server. To begin a cluster with its events, give all nodes a --node-name and seeds, and empty the directories of the others. Or start it with --allow-join instead of --node-count and --node-index",
+                "data directory {} was restored, or belongs to a single server. To begin a cluster with its events, give all nodes the founders as seeds, and empty the directories of the others. Or start it with --allow-join instead of --node-count and --node-index",
                 dir.display()
             );
             return Err(StartError::Config { text });
@@ -255,10 +267,10 @@ async fn start_on_port(
     let joined = opened.join_until(io.net().wrap_link(links.clone()), &attempt);
     let meanwhile = async {
         if let Some(welcome) = &to_replace {
-            Box::pin(named::request_replacement(io, config, cluster, &links, welcome)).await;
+            Box::pin(waiting::request_replacement(io, config, cluster, &links, welcome)).await;
         }
         if is_founding {
-            Box::pin(named::end_of_founding(io, cluster, &links, port.discovery_timeout())).await;
+            Box::pin(waiting::end_of_founding(io, cluster, &links, port.discovery_timeout())).await;
             attempt.cancel();
         }
         std::future::pending().await
@@ -281,6 +293,11 @@ async fn start_on_port(
         Box::pin(super::capabilities::enable_in_new_cluster(io, &node)).await;
     }
     Ok(Started::Node(node, peer_id))
+}
+
+/// Returns whether `node` is the id of one of several founders, which follows from its index.
+fn is_founders_place(node: NodeId, charter: &ClusterSpec) -> bool {
+    charter.founders > 1 && node.0 <= charter.founders.into()
 }
 
 /// Overrides the local settings with the cluster's partition count, bucket count, segment size and transaction size
@@ -342,8 +359,8 @@ pub(crate) fn to_node_id(index: u16) -> NodeId {
 
 /// Returns the id of the cluster that this node founds with others. `member` is set if it has already done so.
 ///
-/// The id determines the first placement. Founders with names run no release that expects [`cluster_id`], so they take the
-/// first of its variants that gives every node its share.
+/// The id determines the first placement. Founders that are given names and seeds take the first variant of
+/// [`cluster_id`] that gives every node its share. Others keep that id, by which mDNS finds their cluster.
 fn founding_id(
     config: &Config,
     cluster: &ClusterConfig,
@@ -351,7 +368,7 @@ fn founding_id(
 ) -> u128 {
     let id = cluster_id(config, cluster);
     let stored = member.and_then(|it| it.charter.as_ref()).map(|it| it.cluster.as_u128());
-    if stored.map_or(member.is_some() || cluster.name_at_seeds().is_none(), |it| it == id) {
+    if stored.map_or(member.is_some() || !cluster.has_name_and_seeds(), |it| it == id) {
         return id;
     }
     let imbalance = |id: u128| {

@@ -366,6 +366,12 @@ impl Fleet {
         self.spec.has_names() && !self.spec.seed.is_multiple_of(3)
     }
 
+    /// Returns whether the nodes are given names. A run with one command line may instead use the default names, unless
+    /// it has only one founder.
+    pub fn gives_names(&self) -> bool {
+        self.spec.has_names() && (self.spec.seed % 5 > 1 || self.founders.borrow().len() == 1)
+    }
+
     /// Returns the settings of a node with a name. Its seeds stand for a DNS name of all machines.
     pub fn named_settings(&self, number: usize) -> BTreeMap<String, String> {
         let founders = self.founders.borrow();
@@ -380,7 +386,8 @@ impl Fleet {
             ("cluster.auto_replace", self.replaces_itself().to_string()),
             ("replication.factor", self.factor.get().to_string()),
         ];
-        settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+        let settings = settings.into_iter().filter(|it| it.0 != "node.name" || self.gives_names());
+        settings.map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
     /// Returns the TOML configuration for the next start of the server on machine `number`.

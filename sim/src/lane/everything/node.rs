@@ -238,7 +238,7 @@ impl Node {
 
     fn is_scaled_down(&self) -> bool {
         let machine = self.machine();
-        self.ctx.fleet.spec.has_names() && !machine.may_rejoin.get() && machine.knows_of_removal()
+        self.ctx.fleet.gives_names() && !machine.may_rejoin.get() && machine.knows_of_removal()
     }
 
     fn handle_exit(&mut self, sim: &mut Sim<'_>, now_ms: u64) -> Option<String> {

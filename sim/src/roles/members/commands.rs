@@ -80,7 +80,7 @@ pub(super) async fn send(
     if operator.env.members().iter().all(|member| leaving().any(|it| it == *member)) {
         return Ok(()); // no node would be left to ask
     }
-    if let Some(machine) = leaving().find(|_| fleet.spec.has_names()) {
+    if let Some(machine) = leaving().find(|_| fleet.gives_names()) {
         let files = snapshot_disk(&fleet.machine(machine).host);
         operator.old_volume = Some(OldVolume { machine, files });
     }

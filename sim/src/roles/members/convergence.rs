@@ -107,7 +107,7 @@ async fn compare_cluster(operator: &Operator<'_>) -> CheckResult {
                 let is_told = is_dead
                     || operator.has_killed
                     || !operator.env.spec().nemesis.is_empty()
-                    || match fleet.spec.has_names() {
+                    || match fleet.gives_names() {
                         true => {
                             exits.is_empty() && operator.request(*machine, "PING").await.is_none()
                         }

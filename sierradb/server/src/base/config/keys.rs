@@ -226,12 +226,12 @@ pub const KEYS: &[Key] = &[
     ),
     key("node.index", number(0, 65_534), None).help(
         "Index of this node, counted from 0. Required if `node.count` is above 1. With \
-         `cluster.join`, it names the node to replace. With `node.name` and `cluster.seeds`, it is \
-         optional, and only an index below `node.count` makes the node a founder",
+         `cluster.join`, it names the node to replace. With `cluster.seeds`, only an index below \
+         `node.count` makes the node a founder, and a node with a `node.name` needs none",
     ),
     key("node.name", ValueKind::Text, None).help(
         "Unique name of this node, such as `db-0`, by which the cluster recognizes it after it has lost \
-         its disk. With `cluster.seeds`, a new node asks those whether to found, join or replace",
+         its disk. The default is `node-<index>` if `node.count` is above 1",
     ),
     key("node.zone", ValueKind::Text, None).help(
         "Availability zone or rack of this node, such as `eu-west-1a`. Once all nodes have one, the \

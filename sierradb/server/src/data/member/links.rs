@@ -65,15 +65,10 @@ impl ClusterPort {
     }
 
     /// Creates network links for a server that is not a cluster member yet. They use a temporary random key.
-    pub(super) fn non_member_links(
-        &self,
-        node: NodeId,
-        cluster: u128,
-        seeds: &[String],
-    ) -> Result<Links, StartError> {
+    pub(super) fn non_member_links(&self, cluster: u128) -> Result<Links, StartError> {
         let mut key = [0; 32];
         self.io.entropy().fill_secret(&mut key);
-        self.create_links(self.options(node, cluster, seeds), key, MdnsScope::Off)
+        self.create_links(self.options(Links::UNASSIGNED, cluster, &[]), key, MdnsScope::Off)
     }
 
     fn options(&self, node: NodeId, cluster: u128, seeds: &[String]) -> LinkOptions {

@@ -1,11 +1,14 @@
-//! Asks the seeds what they are, and decides from their answers whether a node with a name may create a cluster.
+//! Asks the seeds what they are, and decides from their answers whether this node may create a cluster.
+//!
+//! It also asks its *callers*, the nodes that have dialed it. They may be members that its seeds do not lead to, or
+//! founders that share only this node as their seed.
 //!
 //! # Invariant
 //!
-//! A cluster is created only if every founder has answered, and no answer shows that a cluster exists. Silence never
-//! allows it.
+//! Founding begins only if every founder has answered one of them, and no answer shows that a cluster exists. Silence
+//! never allows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use sierradb_cluster::{JoinInfo, VisitedNode};
@@ -19,11 +22,16 @@ use crate::base::messages::format_id_list;
 
 const NO_SECRET: &str = "runs on another machine, and is refused without a cluster secret. Give all nodes the same cluster.secret";
 
+/// The cluster id with which a first node of release 0.8.0 waits before it creates a database.
+const FIRST_NODE_OF_0_8: u128 = 1;
+
 /// The answers of one round of visits.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// The members that have answered, those with the newest node table first.
+    /// The members that have answered at a seed, those with the newest node table first.
     pub(super) members: Vec<SeedMember>,
+    /// The callers that are members of any cluster, in the same order.
+    pub(super) callers: Vec<JoinInfo>,
     /// The other founders, by index.
     founders: BTreeMap<u16, FounderState>,
     /// An answer that forbids creating a cluster, and its remedy.
@@ -88,41 +96,60 @@ pub(super) fn cluster_name_of(welcome: &JoinInfo) -> &str {
 }
 
 impl Survey {
-    /// Visits all seeds at once.
+    /// Visits all seeds and callers at once. A node with `cluster.join` ignores its seeds.
     pub(super) async fn take(links: &Links, cluster: &ClusterConfig) -> Self {
+        let seeds = if cluster.join.is_none() { &cluster.seeds[..] } else { &[] };
+        let resolved = join_all(seeds.iter().map(|seed| links.resolve_seed(seed))).await;
         let mut seed_of = BTreeMap::new();
-        let resolved = join_all(cluster.seeds.iter().map(|seed| links.resolve_seed(seed))).await;
-        for (seed, addresses) in cluster.seeds.iter().zip(resolved) {
+        for (seed, addresses) in seeds.iter().zip(resolved) {
             seed_of.extend(addresses.into_iter().map(|address| (address, seed)));
         }
-        let answers = join_all(seed_of.keys().map(|address| links.visit(address))).await;
+        let callers = links.callers();
+        let addresses: BTreeSet<&String> = seed_of.keys().chain(&callers).collect();
+        let answers = join_all(addresses.iter().map(|address| links.visit(address))).await;
         let mut survey = Self::default();
-        for ((address, seed), answer) in seed_of.iter().zip(answers) {
+        for (address, answer) in addresses.into_iter().zip(answers) {
+            if callers.contains(address) {
+                survey.add_caller(cluster, address, answer.clone());
+            }
+            let Some(seed) = seed_of.get(address) else { continue };
             let seed_name = host_and_port(seed).filter(|_| seed.starts_with("/dns"));
             if let Err(problem) = survey.add(cluster, address, seed_name.map(|it| it.0), answer) {
                 survey.conflict = Some(format!("the node at {address} {problem}"));
             }
         }
         cold_sort_by_key(&mut survey.members, |it| u64::MAX - it.welcome.table_version());
+        cold_sort_by_key(&mut survey.callers, |it| u64::MAX - it.table_version());
         survey
     }
 
-    /// Forbids creating a cluster if a member of one with the same name has connected to this node, and still answers.
-    /// Anybody can connect, so that member is never asked for a place or given a password.
-    pub(super) async fn check_caller(&mut self, links: &Links, cluster: &ClusterConfig) {
-        let Some(address) = links.last_caller() else { return };
-        let answer = links.visit(&address).await;
-        if answer == Err(ProbeError::NoSecret) {
-            self.conflict = Some(format!("the node at {address} {NO_SECRET}"));
-        } else if let Ok(Visited::Node { node, message, .. }) = answer
-            && let Some(VisitedNode::Member { welcome, .. }) =
-                VisitedNode::decode(node, &address, &message)
-            && cluster_name_of(&welcome) == cluster.name
-        {
-            self.conflict = Some(format!(
-                "the node at {address} belongs to an existing cluster, and has connected to this one. If that cluster is lost or abandoned, stop that node and move its data directory aside. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name"
-            ));
+    /// Records the answer of a caller. Anybody can dial, so it forbids creating a cluster only if it is a member of one
+    /// with the same name, or if this node may not ask it.
+    fn add_caller(
+        &mut self,
+        cluster: &ClusterConfig,
+        address: &str,
+        answer: Result<Visited, ProbeError>,
+    ) {
+        let mut caller = Self::default();
+        let mut problem = caller.add(cluster, address, None, answer).err();
+        problem.take_if(|it| *it != NO_SECRET);
+        if let Some(SeedMember { welcome, .. }) = caller.members.pop() {
+            problem = (cluster_name_of(&welcome) == cluster.name).then_some(
+                "belongs to an existing cluster, and has connected to this one. If that cluster is lost or abandoned, stop that node and move its data directory aside. To enter that cluster, add that address to cluster.seeds. To create a separate one, set another cluster.name",
+            );
+            self.callers.push(welcome);
         }
+        if let Some(problem) = problem.filter(|_| cluster.is_wanted) {
+            self.conflict.get_or_insert_with(|| format!("the node at {address} {problem}"));
+        }
+        if cluster.count > 1 {
+            caller.founders.into_iter().for_each(|(index, state)| self.add_founder(index, state));
+        }
+    }
+
+    fn add_founder(&mut self, index: u16, state: FounderState) {
+        self.founders.entry(index).and_modify(|it| *it = state.max(*it)).or_insert(state);
     }
 
     /// Records one answer. Fails with a problem that forbids creating a cluster.
@@ -139,9 +166,9 @@ impl Survey {
             Ok(Visited::Own) | Err(ProbeError::Unreachable(_)) => return Ok(()),
             Err(ProbeError::NoSecret) => return Err(NO_SECRET),
             Err(_) => return Err(UNKNOWN),
-            Ok(Visited::Unassigned { cluster: Links::FOUNDING, .. }) => {
+            Ok(Visited::Unassigned { cluster: FIRST_NODE_OF_0_8, .. }) => {
                 return Err(
-                    "is about to create a database with --allow-join. Give it a node.name, or remove that seed",
+                    "is about to create a database with --allow-join. Restart it with --join, or remove that seed",
                 );
             }
             Ok(Visited::Unassigned { candidate: None, .. }) => return Ok(()),
@@ -182,7 +209,7 @@ impl Survey {
                 }
             }
         };
-        self.founders.entry(index).and_modify(|it| *it = state.max(*it)).or_insert(state);
+        self.add_founder(index, state);
         Ok(())
     }
 
@@ -193,7 +220,7 @@ impl Survey {
             (DirectoryState::KnowsCluster, _) => {
                 let conflict = self.conflict.as_ref().map(|it| format!(". Also, {it}"));
                 return Decision::Blocked(format!(
-                    "this node has met an existing cluster, and waits for one of its members. Only if that cluster is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one{}",
+                    "this node has met an existing cluster, and waits for a member of that cluster. Only if that cluster is lost for good, stop all nodes, and delete the contents of every data directory except a restored or recovered one{}",
                     conflict.unwrap_or_default()
                 ));
             }
@@ -216,7 +243,13 @@ impl Survey {
         let [missing, founding, restored] =
             [None, Some(FounderState::Founding), Some(FounderState::HasEvents)].map(with);
         let has_events = own.directory == DirectoryState::HasEvents;
-        if self.founders.contains_key(&index) {
+        // A founder that has begun has met all others, even if the seeds of this node do not lead to them.
+        let follows = !has_events && !founding.is_empty();
+        if self.founders.contains_key(&index) && count == 1 {
+            blocked(
+                "a seed is also about to create a database. Start only one node with --allow-join, and the others with --join",
+            )
+        } else if self.founders.contains_key(&index) {
             Decision::Blocked(format!(
                 "another node has the index {index} too. Give each node its own node.index"
             ))
@@ -226,7 +259,7 @@ impl Survey {
                 list(&restored),
                 if has_events { " and of this node" } else { "" }
             ))
-        } else if !missing.is_empty() {
+        } else if !missing.is_empty() && !follows {
             Decision::Wait(format!(
                 "waiting for {} to answer at a seed, or for a member of an existing cluster. cluster.seeds must list all founders",
                 list(&missing)
@@ -268,12 +301,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_created_only_with_all_founders_and_at_most_one_history() {
+    fn founding_begins_only_after_one_founder_has_met_all_and_with_at_most_one_history() {
         for others in "-efh".chars().flat_map(|a| "-efh".chars().map(move |b| format!("{a}{b}"))) {
             let together = decide(DirectoryState::Empty, &others);
             assert_eq!(
                 together == Decision::FoundTogether,
-                !others.contains(['-', 'h']),
+                others == "ee" || others.contains('f') && !others.contains('h'),
                 "{others}"
             );
             assert_ne!(together, Decision::BecomeFirst);

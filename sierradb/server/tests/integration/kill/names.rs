@@ -122,9 +122,6 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
         |unit: &Unit| run(dir, &format!("restore copy {}", unit.dir().display())).exits(0);
     let mut units = pods::<3>(3, &[]);
     restore(&units[1]);
-    let named = std::mem::replace(&mut units[1].flags, vec!["-n3".to_owned(), "-i1".to_owned()]);
-    units[1].start().fails_with("give all nodes a --node-name");
-    units[1].flags = named;
     units[1].start().logs("waiting for founders 0 and 2");
     units[0].start().logs("waiting for founder 2");
     assert!(!units[1].log().contains(READY));

@@ -40,17 +40,19 @@ fn no_kind_of_first_start_creates_a_cluster_while_a_seed_has_one() {
     restored.kill().flags.push("--allow-join".to_owned());
     let mut empty = Unit::new(&["--allow-join"], &[]);
     let mut secret = Unit::new(&["--allow-join"], &[("SIERRA_CLUSTER_SECRET", "sixteen letters!")]);
+    // With the name of that cluster, the founder would join it.
+    let name = [("SIERRA_CLUSTER_NAME", "other")];
     let [mut zero, mut one] =
-        ["0", "1"].map(|index| Unit::new(&["--node-count", "2", "--node-index", index], &[]));
+        ["0", "1"].map(|index| Unit::new(&["--node-count", "2", "--node-index", index], &name));
     add_seed(&mut one, zero.multiaddr());
     zero.start();
     for unit in [&mut restored, &mut empty, &mut secret, &mut one] {
         add_seed(unit, member.multiaddr()).start();
     }
-    assert_waits(&restored, "belongs to an existing cluster");
+    assert_waits(&restored, "but a cluster is running at");
     assert_waits(&empty, "belongs to an existing cluster");
     assert_waits(&secret, "cluster.secret");
-    assert_waits(&one, "cannot create the cluster");
+    one.fails_with("WRONG_CLUSTER");
     assert!(!zero.log().contains(READY));
 }
 

@@ -12,7 +12,7 @@ const OPEN: &str = "cluster.secret = 'none'\n";
 const NO_CREATE: &str = "storage.allow_create = false\n";
 const NOBODY: [usize; 0] = [];
 
-/// The two ways to found a cluster.
+/// The settings for default names, and for given ones.
 const STYLES: [fn(usize) -> String; 2] =
     [|_| String::new(), |server| format!("node.name = 'db-{}'\n", server % 3)];
 
@@ -73,6 +73,62 @@ fn three_nodes_on_one_machine_need_neither_seeds_nor_a_secret() {
         }
         machines.settle().await;
         assert_eq!(machines.serving().await, [0, 1, 2]);
+    });
+}
+
+#[test]
+fn a_directory_with_events_needs_seeds_to_begin_a_cluster() {
+    Machines::run(&[1], async |machines| {
+        machines.start(0, "");
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [0]);
+        machines.start(0, "node.index = 0\nnode.count = 3");
+        machines.settle().await;
+        machines.assert_failed(0, "give all nodes the founders as seeds");
+    });
+}
+
+#[test]
+fn founders_may_share_one_seed_and_its_lost_disk_is_replaced() {
+    Machines::run(&[1, 2, 3], async |machines| {
+        let start = |machines: &mut Machines, server| {
+            machines.start(server, &(machines.founder(server, [0, 0, 0]) + SECRET));
+        };
+        (0..3).for_each(|server| start(machines, server));
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [0, 1, 2]);
+        machines.wipe(0);
+        start(machines, 0);
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [1, 2]);
+        machines.call(1, "ECLUSTER REPLACE 0").await;
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [0, 1, 2]);
+    });
+}
+
+#[test]
+fn default_names_identify_nodes_whose_numbers_differ_from_their_indexes() {
+    Machines::run(&[1, 2, 3, 4], async |machines| {
+        machines.start(2, "network.client_address = '0.0.0.0:9092'");
+        machines.settle().await;
+        assert_eq!(machines.serving().await, [2]);
+        machines.found(STYLES[0], SECRET).await;
+        let fourth = machines.founder(3, [0, 1, 2]).replace("node.index = 0", "node.index = 7");
+        machines.start(3, &(fourth + SECRET));
+        machines.settle().await;
+
+        machines.wipe(2);
+        machines.found(STYLES[0], &format!("{SECRET}cluster.auto_replace = true")).await;
+        assert_eq!(machines.serving().await, [0, 1, 2, 3]);
+        let names = Vec::from_iter(machines.members().await.iter().map(|it| it.string("name")));
+        assert!(names.len() == 4 && names[0] == "node-2" && names[3] == "node-7", "{names:?}");
+
+        // The disk of another node is mounted.
+        machines
+            .start(0, &(machines.founder(0, [0, 1, 2]).replace("index = 0", "index = 1") + SECRET));
+        machines.settle().await;
+        machines.assert_failed(0, "the name node-1 belongs to node");
     });
 }
 

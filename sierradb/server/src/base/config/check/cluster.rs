@@ -21,7 +21,7 @@ pub struct ClusterConfig {
     pub index: Option<u16>,
     /// This node's index if it may create the cluster: it is below `count`, and is given or implied by `cluster.allow_join`.
     pub founder_index: Option<u16>,
-    /// The name of this node.
+    /// The name in `node.name`.
     pub node_name: Option<NodeName>,
     /// Whether an empty directory replaces the member with its name without an operator.
     pub auto_replace: bool,
@@ -57,9 +57,31 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// Returns the node's name if the node asks its seeds whether to found, join or replace.
-    pub fn name_at_seeds(&self) -> Option<&NodeName> {
-        self.node_name.as_ref().filter(|_| self.join.is_none() && !self.seeds.is_empty())
+    /// Returns whether a new directory finds its place by [name](Self::sought_name), and may join through a seed. That
+    /// holds except for a first node and a node with `cluster.join`, which need neither a name nor an index.
+    pub fn is_found_by_name(&self) -> bool {
+        self.join.is_none() && self.count > 1 || self.has_name_and_seeds()
+    }
+
+    /// Returns `node.name`. For a node that is found by name, it defaults to `node-<index>`.
+    pub fn sought_name(&self) -> Option<NodeName> {
+        let index = self.index.filter(|_| self.is_found_by_name());
+        self.node_name.clone().or(index.map(NodeName::of_index))
+    }
+
+    /// Returns whether the node is given a name and seeds, as an orchestrator does. If it is removed, it joins again at
+    /// its next start.
+    pub fn has_name_and_seeds(&self) -> bool {
+        self.node_name.is_some() && self.join.is_none() && !self.seeds.is_empty()
+    }
+
+    /// Returns whether the node is a founder without seeds. It has nobody to ask before it opens its directory, and mDNS
+    /// then connects it to the other founders, or to the members of the cluster that has its settings.
+    pub fn has_only_mdns(&self) -> bool {
+        self.count > 1
+            && self.join.is_none()
+            && self.seeds.is_empty()
+            && self.mdns_scope != MdnsScope::Off
     }
 }
 
@@ -76,12 +98,13 @@ pub(super) fn check_nodes(
     let node_name = settings.text("node.name").map(NodeName::try_from).transpose();
     let node_name = node_name.map_err(|error| ConfigError(format!("node.name: {error}")))?;
     let seeds = settings.list("cluster.seeds");
-    let asks_seeds = node_name.is_some() && join.is_none() && !seeds.is_empty();
+    let has_name = node_name.is_some() || has_index && count > 1;
+    let asks_seeds = has_name && join.is_none() && !seeds.is_empty();
     let may_join = join.is_some() || asks_seeds;
     let auto_replace = settings.boolean("cluster.auto_replace");
     if auto_replace && !asks_seeds {
         return config_error(
-            "cluster.auto_replace requires node.name and cluster.seeds, and no cluster.join",
+            "cluster.auto_replace requires node.name and cluster.seeds, and no cluster.join. With node.count above 1, node.index can stand for the name",
         );
     }
     if count > 1 && !has_index && !may_join {
@@ -145,10 +168,13 @@ pub(super) fn check_nodes(
         ));
     }
     let is_first = count == 1 && settings.boolean("cluster.allow_join");
-    if is_first || may_join {
+    // A founder without `node.name` is found by its index, and dials its seeds from any port.
+    let is_plain_founder = node_name.is_none() && join.is_none() && index < count;
+    if is_first || may_join && !is_plain_founder {
         let key = match is_first {
             true => "cluster.allow_join",
-            false if asks_seeds => "node.name with cluster.seeds",
+            false if asks_seeds && node_name.is_some() => "node.name with cluster.seeds",
+            false if asks_seeds => "a node.index that is not below node.count",
             false => "cluster.join",
         };
         check_reachable(key, listen, settings)?;

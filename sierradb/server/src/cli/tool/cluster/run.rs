@@ -93,7 +93,10 @@ fn find_node(view: &ClusterView, node: &NodeArg) -> Result<u16, ToolError> {
         NodeArg::Name(name) => name.as_str(),
     };
     let found = view.nodes.iter().find(|it| it.name.as_deref() == Some(name));
+    // The default name of a founder is not recorded.
+    let mut unnamed = view.nodes.iter().filter(|it| it.name.is_none());
     found
+        .or_else(|| unnamed.find(|it| format!("node-{}", it.id) == name))
         .and_then(|it| u16::try_from(it.id).ok())
         .ok_or_else(|| ToolError::NoSuchName { name: name.to_owned(), flags: view.flags.clone() })
 }
