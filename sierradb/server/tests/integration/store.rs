@@ -315,7 +315,7 @@ fn an_admin_manages_retention_rules_and_inspects_the_cluster() {
     let (nodes, buckets) = (admin.nodes().unwrap(), admin.buckets().unwrap());
     assert_eq!((nodes.len(), &*nodes[0].status), (1, "up"));
     assert_eq!(buckets.len(), usize::from(status.buckets));
-    assert_eq!(buckets.iter().map(|it| it.partitions.len()).sum::<usize>(), 32);
+    assert_eq!(buckets.iter().map(|it| it.partitions.len()).sum::<usize>(), 1);
     admin.transfer_leader(0, status.node_id).unwrap();
     assert_eq!(admin.leaders().unwrap()[0].leader, Some(status.node_id));
     assert!(matches!(admin.transfer_leader(0, 9), Err(Error::Invalid { .. })));

@@ -187,7 +187,6 @@ fn the_guide_warns_of_known_pitfalls() {
     let warnings = [
         ["insufficient funds", "repeat", "EGET"],
         ["order", "clock", "change of leader"],
-        ["EGROUP WAIT", "BLOCK", "timeout"],
         ["batch", "inside a transaction", "worker"],
     ];
     let guide = guide();
@@ -195,6 +194,12 @@ fn the_guide_warns_of_known_pitfalls() {
         |terms: &[&str; 3]| !guide.lines().any(|line| terms.iter().all(|it| line.contains(it)));
     let missing = Vec::from_iter(warnings.into_iter().filter(is_missing));
     assert!(missing.is_empty(), "the guide lacks warnings with the terms {missing:?}");
+    let libraries = include_str!("../../../../docs/reference/libraries.md");
+    assert!(
+        libraries
+            .lines()
+            .any(|line| ["EGROUP WAIT", "BLOCK", "timeout"].iter().all(|it| line.contains(it)))
+    );
 }
 
 #[test]

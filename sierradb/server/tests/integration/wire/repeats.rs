@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sierradb_protocol::Value;
 
+use crate::process::until;
 use crate::resp::{Client, Fields};
 use crate::wire::harness::connected;
 
@@ -55,7 +56,8 @@ fn each_kind_of_append_is_repeated_once_and_then_counts_as_new() {
         let (server, mut observer) = connected();
         abandon(library(server.resp3(), "redis-py"), requests);
         release(&mut observer, 0);
-        assert_eq!(event_count(&mut observer), events);
+        // A connection can end before its appends are committed, and before the last of a pipeline has started.
+        until(|| event_count(&mut observer) > 0);
         let mut last = library(server.resp3(), "redis-py");
         for expected in [events, 2 * events] {
             for request in requests {

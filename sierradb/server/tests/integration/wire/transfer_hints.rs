@@ -69,7 +69,7 @@ fn dump_refuses_wildcards_in_filters() {
             "{said}"
         );
     }
-    try_dump(&server, &["--name", "Pla*"]).exits(3).reports("--name 'Pla*' is literal text");
+    try_dump(&server, &["--name", "Pla*"]).exits(3).reports("no event matches 'Pla*' literally");
 }
 
 #[test]

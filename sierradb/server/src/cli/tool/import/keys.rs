@@ -114,8 +114,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_rule_defaults_to_whole_name_if_the_server_reports_none() {
-        assert_eq!(parse_key_rule(None), Ok(KeyRule::WholeName));
+    fn a_missing_or_unknown_key_rule_is_an_error() {
+        assert!(parse_key_rule(None).is_err());
         assert_eq!(parse_key_rule(Some("braces")), Ok(KeyRule::Braces));
         assert!(parse_key_rule(Some("other")).unwrap_err().contains("'other'"));
     }
