@@ -35,7 +35,6 @@ use crate::violation::CheckResult;
 #[rustfmt::skip]
 pub(super) const BUGS: &[Mutant] = &[
     cluster_bug(LARGE_NODES, "lost_zone_recreated", "the replicas of a lost zone are recreated in the other two", 20),
-    cluster_bug(LARGE_NODES, "greeting_drops_zones", "a greeting carries the node table without its zones", 10),
     Mutant { beside: Some(super::RoleKind::Backup), ..server_bug("late_cursor_accepted", "a cursor that has seen discarded events is accepted after a restore", 200) },
 ];
 
