@@ -20,7 +20,7 @@ pub(crate) struct Options {
     /// Measured seconds per round [default: 1; 2 to 6 with --nodes]
     #[arg(long, value_parser = parse_seconds)]
     seconds: Option<Duration>,
-    /// Number of streams of ten events, or of tags in the group umadb. The group large has 10 times as many, and --grown 20 times. With --nodes, the number of events to replay
+    /// Number of streams of ten events, or of tags in the group umadb. The group large has 10 times as many, and --grown 50 times. With --nodes, the number of events to replay
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub(crate) streams: u64,
     /// Measure this server binary instead of building one with `cargo ci dist`

@@ -301,11 +301,10 @@ impl Node {
     /// Fails with [`BackupError::NoMoment`] if appends never stop for the time of two counts.
     pub async fn stable_cut(&self) -> Result<Cut, BackupError> {
         let count = || self.parts.backups.stable_counts();
-        if self.parts.features.is_enabled(self.read_mode(), Feature::Order).await {
-            match self.cut_with(count()).await {
-                cut @ (Ok(_) | Err(BackupError::NoMoment)) => return cut,
-                Err(_) => {}
-            }
+        if self.parts.features.is_enabled(self.read_mode(), Feature::Order).await
+            && let cut @ (Ok(_) | Err(BackupError::NoMoment)) = self.cut_with(count()).await
+        {
+            return cut;
         }
         Ok(Cut { moment: self.moment_of(count().await?), closed: None })
     }

@@ -332,8 +332,8 @@ fn restore_warns_of_missed_erasures_if_an_unapplied_erase_record_is_corrupt() {
         let bytes = world.host.current_image(&last).unwrap();
         let tombstone = bytes.windows(14).position(|it| it == b"removalserased").unwrap();
         world.host.overwrite(last, tombstone as u64, b"corrupt");
-        let mut options = RestoreOptions::default();
-        options.until_ms = Some(before.time_ms);
+        let options =
+            RestoreOptions { until_ms: Some(before.time_ms), ..RestoreOptions::default() };
         let restored = restore_from(
             &world.io,
             Location::Directory(Path::new(MIRROR)),
