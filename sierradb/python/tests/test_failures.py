@@ -108,7 +108,9 @@ class Failures(ServerTestCase):
                 self.assertEqual(dcb.append([EVENT]), position)
 
     def test_temporary_errors_from_a_socket_are_retried(self) -> None:
-        hello = b"*2\r\n+database_id\r\n+%s\r\n" % str(self.client.database_id).encode()
+        hello = (
+            f"*4\r\n+version\r\n+0.8.0\r\n+database_id\r\n+{self.client.database_id}\r\n".encode()
+        )
         replies = [hello, b"-TRYAGAIN wait\r\n", b"-CLUSTERDOWN wait\r\n", b"*2\r\n+a\r\n:1\r\n"]
         with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
             listener.settimeout(30)
