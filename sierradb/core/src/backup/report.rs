@@ -11,6 +11,7 @@ pub struct Progress {
     /// Events that were copied.
     pub events: u64,
     /// The total number of events to copy.
+    /// In a backup, it falls when the copy finds that some counted events are after the closed time.
     pub total_events: u64,
     /// Bytes that were copied.
     pub bytes: u64,

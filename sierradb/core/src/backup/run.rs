@@ -378,10 +378,16 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         while copy.writer.log.events < events {
             let (writer, place) = (copy.writer.log, copy.writer.log.position());
             let frames = self.origin.frames(place).await?;
-            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it)) {
-                events = events.min(closed);
+            if let Some(closed) = closed_ns.and_then(|it| count_closed(&frames, &writer, it))
+                && closed < events
+            {
+                progress.total_events = progress.total_events.saturating_sub(events - closed);
+                events = closed;
             }
             if events == writer.events {
+                if progress.events > 0 {
+                    (self.on_report)(Report::Copying(*progress)); // with the lowered total
+                }
                 break;
             }
             let writer = &mut copy.writer;

@@ -303,7 +303,7 @@ impl Operator<'_> {
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
         let reference = self.reference_logs(&catalog.database);
         let steps = reference.copy_progress(old.map_or(&[], |it| &it.ends), &counts);
-        output.check_copying(&steps)?;
+        output.check_copying(&steps, true)?;
         let (events, bytes) = steps.last().copied().unwrap_or_default();
         let prefix = format!("{} holds the snapshot ", self.mirror.dir.display());
         let text = output.out.strip_prefix(&prefix).unwrap_or_default();

@@ -126,15 +126,23 @@ impl Output {
     }
 
     /// Checks the progress reports of a finished copy. `steps` has the cumulative events and bytes after each frame.
-    /// Each report must match a step, and the last step must be reported.
-    pub(super) fn check_copying(&self, steps: &[(u64, u64)]) -> CheckResult {
+    /// Each report must match a step, and the last step must be reported with the exact total. Earlier totals must be
+    /// exact too, unless the copy `is_cut` at a closed time. They may then be higher, and never rise.
+    pub(super) fn check_copying(&self, steps: &[(u64, u64)], is_cut: bool) -> CheckResult {
         let (last, mut left) = (steps.last().copied().unwrap_or_default(), steps.iter());
         let reports: Vec<_> =
             self.copy_progress().into_iter().map(|(_, progress)| progress).collect();
-        let is_step = |it: &Progress| {
-            it.total_events == last.0 && left.any(|step| *step == (it.events, it.bytes))
-        };
-        let is_exact = reports.iter().all(is_step) && left.next().is_none();
+        let has_right_totals = reports.last().is_none_or(|it| it.total_events == last.0)
+            && reports.is_sorted_by(|a, b| {
+                a.total_events == b.total_events || is_cut && a.total_events > b.total_events
+            });
+        // A step is reported again only with a lower total.
+        let mut distinct = reports.clone();
+        distinct.dedup_by(|b, a| {
+            (a.events, a.bytes) == (b.events, b.bytes) && a.total_events > b.total_events
+        });
+        let is_step = |it: &Progress| left.any(|step| *step == (it.events, it.bytes));
+        let is_exact = has_right_totals && distinct.iter().all(is_step) && left.next().is_none();
         require(is_exact, "backup", "progress", || {
             format!("a copy of {last:?} events and bytes reported {reports:?}")
         })

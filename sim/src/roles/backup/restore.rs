@@ -286,7 +286,7 @@ impl Operator<'_> {
             if !is_bad {
                 let steps =
                     [&[(0, 0)], reference.copy_progress(&[], &snapshot.events).as_slice()].concat();
-                run.output.check_copying(&steps)?;
+                run.output.check_copying(&steps, false)?;
             }
             let is_tidy = run.has_hit_fault()
                 || !job.target.file_names().iter().any(|it| it.starts_with(STAGING));
