@@ -4,15 +4,16 @@
 //! and two buffers: the [`Decoder`], which parses requests, and [`OutputBuffer`], which holds replies and pushes that an
 //! [`Encoder`] has written as RESP2 or RESP3. An [`OutputBudget`] limits the output memory of all connections together.
 //!
-//! [`Links`] keeps one connection to each other node of a cluster.
+//! [`RespClient`] is the other end of such a connection. [`Links`] keeps one connection to each other node of a cluster.
 //!
 //! # Invariants
 //!
 //! - The decoder and the encoder perform no I/O.
 //! - The size of a request or frame is checked against a [limit](limits) before it is buffered.
-//! - This crate knows neither the store nor any command; `sierradb-protocol` defines the commands.
+//! - This crate knows neither the store nor what a command does; `sierradb-protocol` defines the commands.
 
 mod budget;
+mod client;
 mod connection;
 pub mod limits;
 mod link;
@@ -27,10 +28,11 @@ mod tls;
 use criterion as _;
 
 pub use budget::{OutputBudget, OutputLease};
+pub use client::{Endpoint, REPLY_TIMEOUT, RespClient, RespError};
 pub use connection::{Connection, IoEvent, ReadMode};
 pub use link::{
     Admission, Candidate, DirectoryState, ForeignDial, LinkOptions, LinkPort, Links, ProbeError,
-    Visited, host_and_port, is_same_machine, multiaddr, socket_addr,
+    Visited, host_and_port, is_same_machine, multiaddr, socket_addr, split_address,
 };
 #[cfg(feature = "libp2p")]
 pub use link::{MdnsMode, P2pOptions};

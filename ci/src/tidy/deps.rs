@@ -11,8 +11,8 @@ use std::path::Path;
 const ARROWS: [(&str, &[&str]); 11] = [
     ("sierradb-fuzz", &["sim"]),
     ("sim", &["sierradb-server"]),
-    ("sierradb-server", &["sierradb-cluster", "sierradb-console", "sierradb-net"]),
-    ("sierradb-console", &["sierradb-client"]),
+    ("sierradb-server", &["sierradb-cluster", "sierradb-console"]),
+    ("sierradb-console", &["sierradb-net"]),
     ("sierradb-cluster", &["sierradb"]),
     ("sierradb", &["sierradb-io", "sierradb-protocol"]),
     ("sierradb-net", &["sierradb-io", "sierradb-protocol"]),
@@ -111,7 +111,9 @@ fn check_arrow(
     findings: &mut Vec<Finding>,
 ) {
     let ours = workspace.packages.contains_key(name);
-    if ours && name != package && !reachable(package).contains(name) {
+    // The server's tests are also the tests of the client.
+    let is_tested_with = (package, name, kind) == (DEFAULT_MEMBER, "sierradb-client", "dev");
+    if ours && name != package && !is_tested_with && !reachable(package).contains(name) {
         let text = format!("must not depend on {name} ({kind})");
         findings.push(Finding::new("dependency", package, 0, text));
     }

@@ -29,6 +29,19 @@ pub fn socket_addr(address: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(host.parse::<IpAddr>().ok()?, port))
 }
 
+/// Host and port of `host:port` or `[v6]:port`.
+pub fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    let host = match host.strip_prefix('[') {
+        Some(inner) => inner.strip_suffix(']')?,
+        None if host.contains(':') => return None,
+        None => host,
+    };
+    let printable = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+    (!host.is_empty() && printable).then_some((host, port))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

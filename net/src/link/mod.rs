@@ -36,7 +36,7 @@ mod tests;
 mod transport;
 mod visit;
 
-pub use address::{host_and_port, multiaddr, socket_addr};
+pub use address::{host_and_port, multiaddr, socket_addr, split_address};
 pub use admission::{Admission, is_same_machine};
 #[cfg(feature = "libp2p")]
 pub use discovery::MdnsMode;

@@ -1,4 +1,4 @@
-//! Decodes the RESP3 replies of a server, for the command line tools.
+//! Decodes the RESP3 replies of a server, for [`RespClient`](crate::RespClient).
 //!
 //! Each value is decoded once, as soon as its bytes have arrived, so the cost of a reply does not depend on how it is
 //! split into reads. Declared lengths reserve little memory, so memory use is proportional to the bytes received.

@@ -7,7 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sierradb_client::Dial;
+use sierradb_io::Io;
+use sierradb_net::Endpoint;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio_io_timeout::TimeoutWriter;
@@ -25,10 +26,10 @@ use crate::server::ServerConnection;
 
 /// The settings of a console.
 pub struct ConsoleOptions {
-    /// The client address of the server, as `host:port`.
-    pub server: String,
-    /// A function that opens a TLS connection to the server. If `None`, the console connects in plaintext.
-    pub tls: Option<Dial>,
+    /// The network through which the console reaches the server.
+    pub io: Io,
+    /// The server. The console uses each visitor's login, and never the one in here.
+    pub server: Endpoint,
     /// The user name that the login form suggests. If set, visitors must log in even if the server requires no login.
     pub user: Option<String>,
     /// The `https` URL under which other machines reach the console. With it, visitors must always log in.

@@ -1,7 +1,8 @@
 //! The error types of the console. Page errors are full sentences, because visitors read them.
 
 use hyper::StatusCode;
-use sierradb_client::{ClientError, ErrorCode};
+use sierradb_net::RespError;
+use sierradb_protocol::ErrorCode;
 use sierradb_protocol::reply::ReplyError;
 
 use crate::limits::EVENT_MAX_BYTES;
@@ -86,33 +87,30 @@ pub(crate) fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-impl From<ClientError> for PageError {
-    fn from(error: ClientError) -> Self {
+impl From<RespError> for PageError {
+    fn from(error: RespError) -> Self {
         match error {
-            ClientError::Refused { code: ErrorCode::NoAuth | ErrorCode::WrongPass, .. } => {
+            RespError::Refused { code: ErrorCode::NoAuth | ErrorCode::WrongPass, .. } => {
                 Self::Login
             }
-            ClientError::Refused { code: ErrorCode::NoPerm, text } => Self::Denied(visible(&text)),
-            ClientError::Refused { code: ErrorCode::WrongVer, text } => {
+            RespError::Refused { code: ErrorCode::NoPerm, text } => Self::Denied(visible(&text)),
+            RespError::Refused { code: ErrorCode::WrongVer, text } => {
                 Self::WrongVersion(visible(&text))
             }
-            ClientError::Refused { code: ErrorCode::DupEvent, .. } => Self::UsedEventId,
-            ClientError::Refused { code: ErrorCode::NotFound, text } => {
+            RespError::Refused { code: ErrorCode::DupEvent, .. } => Self::UsedEventId,
+            RespError::Refused { code: ErrorCode::NotFound, text } => {
                 Self::NotFound(format!("The server replied: {}.", visible(&text)))
             }
-            ClientError::Connection(cause)
-                if cause.kind() == redis::ErrorKind::AuthenticationFailed =>
+            RespError::PasswordMissing { .. } | RespError::PasswordWrong { .. } => Self::Login,
+            RespError::Refused { code, .. }
+                if error.is_transient() || code.is_retryable() || code.is_outcome_unknown() =>
             {
-                Self::Login
-            }
-            ClientError::Connection(cause) => Self::Unreachable(cause.to_string()),
-            error if error.is_retryable() || error.is_outcome_unknown() => {
                 Self::Unavailable(error.to_string())
             }
-            ClientError::Refused { text, .. } => {
+            RespError::Refused { text, .. } => {
                 Self::Invalid(format!("The server refused the request: {}.", visible(&text)))
             }
-            error => Self::Invalid(format!("The request failed: {error}.")),
+            error => Self::Unreachable(visible(&error.to_string())),
         }
     }
 }

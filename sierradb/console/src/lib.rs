@@ -41,4 +41,3 @@ pub use http::download::{DumpContent, DumpLine};
 pub use limits::MAX_CONNECTIONS;
 #[cfg(feature = "fuzzing")]
 pub use payload::fuzzing::check_payload;
-pub use sierradb_client::{Dial, Transport};

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use maud::Html;
-use sierradb_client::Cursor;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
+use sierradb_protocol::{Cursor, DEFAULT_USER};
 use uuid::Uuid;
 
 use crate::console::Console;
@@ -14,7 +14,7 @@ use crate::link::Link;
 use crate::list::window::Window;
 use crate::pages::traffic::Traffic;
 use crate::permitted_pages::PermittedPages;
-use crate::server::{DEFAULT_USER, ServerConnection};
+use crate::server::ServerConnection;
 use crate::view::format::quoted;
 
 /// The URL parameter of a live view that is paused. `console.js` adds it.
@@ -83,7 +83,7 @@ impl PageRequest {
         self.permitted_pages().refresh(&server).await?;
         // Discard the cached rows if the database id has changed: after a restore, the same positions can refer to
         // different events.
-        if std::mem::replace(&mut self.database_id, server.database_id()) != self.database_id {
+        if std::mem::replace(&mut self.database_id, server.database_id) != self.database_id {
             self.window = None;
         }
         Ok(self.server.insert(server).clone())

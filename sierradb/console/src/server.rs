@@ -1,12 +1,15 @@
 //! A connection to the SierraDB server, authenticated with one console visitor's login.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use sierradb_client::{ClientOptions, Command, SierraAsyncClientExt, SierraClient, Value};
+use sierradb_net::{Endpoint, RespClient, RespError};
 use sierradb_protocol::reply::Fields;
+use sierradb_protocol::{Command, DEFAULT_USER, Value};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use crate::console::ConsoleOptions;
@@ -17,16 +20,16 @@ use crate::view::format::visible;
 /// The name of the console's connections in `CLIENT LIST`.
 const CLIENT_NAME: &str = "console";
 
-/// The user of a connection without a login.
-pub(crate) const DEFAULT_USER: &str = "default";
-
 /// The cluster id of a single-node server.
 const NO_CLUSTER: &str = "0000000000000000";
 
 /// A connection to the server. Clones share it, and dropping the last one closes it.
 #[derive(Clone)]
 pub(crate) struct ServerConnection {
-    client: SierraClient,
+    requests: mpsc::UnboundedSender<Request>,
+    /// The task that owns the socket. Dropping it cancels the task, even during a request.
+    _task: Arc<JoinSet<()>>,
+    pub(crate) database_id: Option<Uuid>,
     /// The stream prefixes that the user may read, or `None` if the user may read all streams.
     pub(crate) prefixes: Option<Vec<String>>,
     pub(crate) partitions: u64,
@@ -34,33 +37,49 @@ pub(crate) struct ServerConnection {
     pub(crate) user: Option<String>,
 }
 
+type Request = (Command, oneshot::Sender<Result<Value, RespError>>);
+
+/// Sends the waiting requests together, and passes on their replies until the connection fails.
+async fn pipeline(mut client: RespClient, mut queue: mpsc::UnboundedReceiver<Request>) {
+    let mut requests = Vec::new();
+    while queue.recv_many(&mut requests, usize::MAX).await > 0 {
+        requests.iter().for_each(|(command, _)| client.queue(command));
+        for (_, caller) in requests.drain(..) {
+            let reply = client.next_reply().await;
+            let is_usable = matches!(reply, Ok(_) | Err(RespError::Refused { .. }));
+            caller.send(reply).unwrap_or_default(); // the page may have failed meanwhile
+            if !is_usable {
+                return;
+            }
+        }
+    }
+}
+
 impl ServerConnection {
     pub(crate) fn connect<'a>(
         options: &'a ConsoleOptions,
         login: Option<&Login>,
     ) -> BoxFuture<'a, Result<Self>> {
-        let escape =
-            |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
-        let user = login.map(|it| it.user.clone());
-        let login = login.map(|it| format!("{}:{}@", escape(&it.user), escape(&it.password)));
-        let url = format!("redis://{}{}", login.unwrap_or_default(), options.server);
-        let mut client = ClientOptions::new(&url).retry_for(Duration::ZERO);
-        if let Some(dial) = options.tls.clone() {
-            client = client.dial(dial);
-        }
-        Box::pin(async {
-            let client = client.connect().await?;
-            let server = Self { client, prefixes: None, partitions: 0, user };
+        let (user, password) = login.map(|it| (it.user.clone(), it.password.clone())).unzip();
+        let endpoint = Endpoint { user, password, ..options.server.clone() };
+        Box::pin(async move {
+            let client = RespClient::connect(&options.io, &endpoint).await?;
+            let ((requests, queue), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
+            let partitions = client.partitions.into();
+            task.spawn(pipeline(client, queue));
+            let server = Self {
+                requests,
+                _task: Arc::new(task),
+                database_id: None,
+                prefixes: None,
+                partitions,
+                user: endpoint.user,
+            };
             let hello = server.call(&["HELLO", "3", "SETNAME", CLIENT_NAME]).await?;
             let prefixes = field(&hello, "read_prefixes").items().ok();
             let prefixes = prefixes.map(|it| it.iter().map(reply_text).collect());
-            let partitions = number_field(&hello, "num_partitions").unwrap_or(0);
-            Ok(Self { prefixes, partitions, ..server })
+            Ok(Self { database_id: field(&hello, "database_id").uuid().ok(), prefixes, ..server })
         })
-    }
-
-    pub(crate) fn database_id(&self) -> Option<Uuid> {
-        self.client.database_id()
     }
 
     pub(crate) fn call(&self, arguments: &[&str]) -> BoxFuture<'static, Result<Value>> {
@@ -69,8 +88,15 @@ impl ServerConnection {
         let command = Command::from_args(&arguments).map_err(|error| {
             PageError::Invalid(visible(&format!("The request is invalid: {error}.")))
         });
-        let client = self.client.clone();
-        Box::pin(async move { Ok(client.run(command?).await?) })
+        let connection = self.clone();
+        Box::pin(async move {
+            let lost = || PageError::Unreachable("the connection has failed".to_owned());
+            let (caller, reply) = oneshot::channel();
+            connection.requests.send((command?, caller)).map_err(|_| lost())?;
+            let reply = reply.await.map_err(|_| lost())?;
+            drop(connection);
+            Ok(reply?)
+        })
     }
 
     /// Fails with the server's reason if the user may not send `request`. This neither runs the request nor adds to

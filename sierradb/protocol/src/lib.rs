@@ -55,3 +55,7 @@ pub use request::{KeptRequest, Request, RequestWords, Span, Word};
 pub use stream_id::{EventName, EventNameError, StreamId, StreamIdError};
 pub use value::{Sink, Value, ValueBuilder};
 pub use version::{CurrentVersion, ExpectedVersion};
+
+/// The user that a login without a user name authenticates as. If this user has no password, unauthenticated
+/// connections also run as this user.
+pub const DEFAULT_USER: &str = "default";

@@ -24,19 +24,13 @@ pub(crate) const TLS_FEATURE_MISSING: &str =
 type Socket = tokio::net::TcpStream;
 
 /// An open byte stream to a server, such as a TCP or TLS connection.
-pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
-
-/// A callback that opens a byte stream to a server.
-pub type Dial = Arc<
-    dyn Fn() -> Pin<Box<dyn Future<Output = io::Result<Box<dyn Transport>>> + Send>> + Send + Sync,
->;
 
 /// The options of a client that say how to reach its nodes.
 #[derive(Clone, Default)]
 pub(crate) struct TransportOptions {
-    pub(crate) dial: Option<Dial>,
     #[cfg(feature = "tls")]
     pub(crate) tls: super::tls::Certificates,
 }
@@ -83,7 +77,6 @@ impl TransportOptions {
                 host: host.clone(),
                 port: *port,
                 login: login.set_protocol(ProtocolVersion::RESP3),
-                dial: self.dial.clone(),
                 #[cfg(feature = "tls")]
                 tls: connector.clone().filter(|_| is_tls),
             });
@@ -97,16 +90,12 @@ pub(crate) struct Endpoint {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) login: RedisConnectionInfo,
-    dial: Option<Dial>,
     #[cfg(feature = "tls")]
     tls: Option<tokio_rustls::TlsConnector>,
 }
 
 impl Endpoint {
     pub(super) async fn open(&self, traffic: &Arc<Traffic>) -> io::Result<Box<dyn Transport>> {
-        if let Some(dial) = &self.dial {
-            return Ok(Box::new(MeteredSocket::new(dial().await?, traffic)));
-        }
         let socket = connect(&self.host, self.port).await?;
         configure(&SockRef::from(&socket))?;
         let stream = MeteredSocket::new(socket, traffic);

@@ -25,7 +25,7 @@ use crate::base::error::ClientError;
 use crate::base::limits::RETRY_FOR;
 use crate::connection::convert::{blocking_time, encode_command};
 use crate::connection::send::{ConnectionKind, Connections, RetryPolicy, SendOptions};
-use crate::connection::transport::{Dial, TransportOptions};
+use crate::connection::transport::TransportOptions;
 
 /// An async client with one method for each command on events. Most applications should use [`Store`](crate::Store)
 /// instead. Both need SierraDB 0.8.0 or later.
@@ -121,14 +121,6 @@ impl ClientOptions {
     pub fn certificate(mut self, chain: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         self.transport.tls.own =
             Some(crate::connection::tls::OwnCertificate { chain: chain.into(), key: key.into() });
-        self
-    }
-
-    /// Opens every connection with `dial`, for example to verify certificates by other rules. The URL is then used only
-    /// for the user name and password.
-    #[must_use]
-    pub fn dial(mut self, dial: Dial) -> Self {
-        self.transport.dial = Some(dial);
         self
     }
 

@@ -39,4 +39,3 @@ pub use sierradb_protocol::{
 pub use subscription::{SierraMessage, Subscription, SubscriptionManager};
 
 pub use crate::base::error::ClientError;
-pub use crate::connection::transport::{Dial, Transport};

@@ -97,7 +97,7 @@ pub(super) fn page_element(route: &Route, visit: &PageRequest, content: Result<C
             let content = html! {
                 h1 { (route.title(&visit.link)) }
                 (layout::error_notice(&error))
-                @if retries { p.muted { "This page appears as soon as " (visit.console.options.server) " can serve it." } }
+                @if retries { p.muted { "This page appears as soon as " (visit.console.options.server.address) " can serve it." } }
                 @else { (layout::ways_on(route, visit, &error)) }
             };
             (content, retries.then(|| visit.link.clone()))

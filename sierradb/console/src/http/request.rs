@@ -6,6 +6,8 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 
+use sierradb_protocol::DEFAULT_USER;
+
 use super::connections::Connection;
 use super::logins::Login;
 use super::response::{Response, buffered, plain_text, redirect, with_header};
@@ -16,7 +18,7 @@ use crate::limits::{APPEND_FORM_MAX_BYTES, FORM_MAX_BYTES, LOGIN_MAX_BYTES, REQU
 use crate::link::Link;
 use crate::page_request::{Content, PageRequest};
 use crate::pages::routes;
-use crate::server::{DEFAULT_USER, ServerConnection};
+use crate::server::ServerConnection;
 use crate::view::layout::login_form;
 
 const ASSETS: [(&str, &str, &str); 3] = [
@@ -121,7 +123,7 @@ async fn log_in(visit: &PageRequest, form: &Link, headers: &HeaderMap) -> Respon
 /// Verifies a login with the server. Concurrent checks deliberately have no limit other than the connection limit: the
 /// server delays its reply to a wrong password, so failed logins could exhaust a lower limit and block valid logins.
 async fn verify_login(console: &Console, login: &Login) -> Result<()> {
-    // Reject an empty password, because the client would skip authentication instead of checking it.
+    // A user with `nopass` must not be open to every visitor who leaves the password empty.
     if login.password.is_empty() || login.user.len().max(login.password.len()) > LOGIN_MAX_BYTES {
         return Err(PageError::Login);
     }

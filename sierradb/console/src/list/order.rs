@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
-use sierradb_client::{Cursor, Event, EventPage};
+use sierradb_protocol::Cursor;
 use sierradb_protocol::id::uuid_to_partition_hash;
+use sierradb_protocol::reply::{Event, EventPage};
 
 use super::scan::{ListPosition, Ranks, Row};
 use super::source::ListSource;

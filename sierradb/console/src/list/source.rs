@@ -1,10 +1,10 @@
 //! The commands that read the events of a list.
 
 use futures_util::future::BoxFuture;
-use sierradb_client::{Event, KeyRule, PulledEvents, Value};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::SELECTOR_VALUES_MAX;
-use sierradb_protocol::reply::EventBatch;
+use sierradb_protocol::reply::{Event, EventBatch, PulledEvents};
+use sierradb_protocol::{KeyRule, Value};
 use uuid::Uuid;
 
 use super::order::{self, AppendTime};

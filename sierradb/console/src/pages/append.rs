@@ -1,9 +1,9 @@
 //! The form that appends an event. The form includes an event id, so submitting it twice stores only one event.
 
 use maud::{Html, html};
-use sierradb_client::Appended;
 use sierradb_protocol::ExpectedVersion;
 use sierradb_protocol::limits::{EVENT_NAME_MAX_BYTES, STREAM_ID_MAX_BYTES};
+use sierradb_protocol::reply::Appended;
 use uuid::Uuid;
 
 use crate::error::{PageError, Result};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Html, html};
-use sierradb_client::Value;
+use sierradb_protocol::Value;
 
 use crate::error::Result;
 use crate::limits::PAGE_ROWS;
@@ -23,7 +23,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         paginate(&subscriptions, &visit.link, "subscriptions")?;
     let slow = server.call_if_permitted(&["SLOWLOG", "GET", &PAGE_ROWS.to_string()]).await?;
     Ok(visit.live_content(html! {
-        div.heading { h1 { "Clients" } span.muted { "of " (visit.console.options.server) } }
+        div.heading { h1 { "Clients" } span.muted { "of " (visit.console.options.server.address) } }
         h2 { "Connections" }
         (pages)
         @if list.is_none() { p.muted { "The list of connections needs the permission +client|list." } } @else { (table("Connections", "", &html! {

@@ -1,7 +1,7 @@
 //! The nodes of a cluster, their replicas, and the moves in progress.
 
 use maud::{Html, html};
-use sierradb_client::Value;
+use sierradb_protocol::Value;
 use tokio::time::timeout;
 
 use crate::error::Result;

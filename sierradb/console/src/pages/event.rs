@@ -1,7 +1,7 @@
 //! The page that shows one event, with its payload, its metadata and its transaction.
 
 use maud::{Html, html};
-use sierradb_client::Event;
+use sierradb_protocol::reply::Event;
 
 use super::position;
 use crate::error::{PageError, Result, if_permitted};

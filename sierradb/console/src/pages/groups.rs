@@ -2,9 +2,8 @@
 
 use futures_util::{StreamExt, stream};
 use maud::{Html, html};
-use sierradb_client::{GroupInfo, ParkedStream};
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
-use sierradb_protocol::reply::GroupPartition;
+use sierradb_protocol::reply::{GroupInfo, GroupPartition, ParkedStream};
 
 use crate::error::{PageError, Result};
 use crate::limits::REQUESTS_IN_FLIGHT;

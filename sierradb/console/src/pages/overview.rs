@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use maud::html;
-use sierradb_client::GroupInfo;
+use sierradb_protocol::reply::GroupInfo;
 
 use super::groups;
 use super::routes::menu;
@@ -62,7 +62,7 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         div.heading {
             h1 { "Overview" }
             span.muted {
-                @if nodes > 1 { "node " (info.text("node_index")) " at " } (visit.console.options.server)
+                @if nodes > 1 { "node " (info.text("node_index")) " at " } (visit.console.options.server.address)
                 " · version " (info.text("sierradb_version")) " · up for " (seconds(info.number("uptime_in_seconds")))
             }
         }

@@ -3,8 +3,8 @@
 //! Neither uses `EALL … ORDERED`, because its first use in a cluster can enable a feature that prevents downgrades.
 
 use maud::html;
-use sierradb_client::{Event, Value};
-use sierradb_protocol::Position;
+use sierradb_protocol::reply::Event;
+use sierradb_protocol::{Position, Value};
 
 use crate::error::{PageError, Result};
 use crate::link::Link;

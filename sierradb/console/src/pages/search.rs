@@ -1,8 +1,8 @@
 //! The search box. It tries its text as an event id, a stream id, a tag, an event name, a position, and finally a
 //! prefix.
 
-use sierradb_client::{Event, EventPage, Value};
-use sierradb_protocol::StreamId;
+use sierradb_protocol::reply::{Event, EventPage};
+use sierradb_protocol::{StreamId, Value};
 use uuid::Uuid;
 
 use super::position;

@@ -1,8 +1,9 @@
 //! The events of one stream, or its *story*: the events of all streams with its partition key.
 
 use maud::{Html, html};
-use sierradb_client::{StreamInfo, Value};
+use sierradb_protocol::Value;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
+use sierradb_protocol::reply::StreamInfo;
 
 use crate::error::{PageError, Result};
 use crate::link::Link;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use maud::html;
-use sierradb_client::StreamPage;
+use sierradb_protocol::reply::StreamPage;
 use tokio::time::Instant;
 
 use super::stream::fetch_info;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use maud::{Html, html};
-use sierradb_client::Value;
+use sierradb_protocol::Value;
 use tokio::time::Instant;
 
 use crate::limits::CHART_SAMPLES;

@@ -1,8 +1,9 @@
 //! The warnings on the overview page. They use the same thresholds as the packaged alert rules.
 
 use maud::{Html, html};
-use sierradb_client::{GroupInfo, Value};
+use sierradb_protocol::Value;
 use sierradb_protocol::limits::GROUP_TRIES_WARNED;
+use sierradb_protocol::reply::GroupInfo;
 
 use crate::link::Link;
 use crate::server::{Properties, field, number_field, reply_text};

@@ -69,9 +69,10 @@ pub(crate) async fn cli_command(
         return Ok(None);
     }
     let options = &visit.console.options;
-    let (host, port) = options.server.rsplit_once(':').unwrap_or((&options.server, "9090"));
+    let (host, port) =
+        options.server.address.rsplit_once(':').unwrap_or((&options.server.address, "9090"));
     let mut words = vec!["redis-cli", "-3", "-h", host.trim_matches(['[', ']']), "-p", port];
-    words.extend(options.tls.as_ref().map(|_| "--tls"));
+    words.extend(options.server.tls.as_ref().map(|_| "--tls"));
     words.extend(server.user.iter().flat_map(|user| ["--user", user, "--askpass"]));
     words.extend(arguments);
     let quoted = words.iter().map(|word| quote_word(word, Syntax::Shell));

@@ -12,7 +12,7 @@ pub(crate) const DOCUMENT_END: &str = "</main></body></html>";
 
 /// Renders the HTML that precedes the page content. It needs nothing from the server, so it can be sent first.
 pub(crate) fn document_start(route: &Route, visit: &PageRequest) -> String {
-    let server = &visit.console.options.server;
+    let server = &visit.console.options.server.address;
     let head = html! {
         meta charset="utf-8";
         meta name="viewport" content="width=device-width, initial-scale=1";

@@ -19,6 +19,7 @@ pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod path_checks;
 pub(crate) mod process_usage;
+pub(crate) mod reply_fields;
 pub(crate) mod runtime_settings;
 pub mod signals;
 pub(crate) mod slow_log;

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use sierradb::OpenError;
 use sierradb_cluster::JoinError;
 use sierradb_io::{Io, NetError};
-use sierradb_net::TlsError;
+use sierradb_net::{TlsError, split_address};
 
-use super::config::split_address;
 use super::users_error::UsersError;
 
 /// Why a server did not start. The message is the last line of the log.

@@ -3,7 +3,6 @@
 //! Invariants:
 //! - The console listens beyond loopback only with `--url`, which requires HTTPS and a server that requires a login.
 //! - The console gets no password from the settings or the flags.
-//! - It applies the same rules to certificates as the other tools, because it connects through [`TlsConnector`].
 //! - It has its own thread, so rendering a page never delays the server's tasks.
 #![expect(
     clippy::disallowed_methods,
@@ -18,14 +17,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use sierradb_console::{Console, ConsoleOptions, Dial, MAX_CONNECTIONS, Transport};
+use sierradb_console::{Console, ConsoleOptions, MAX_CONNECTIONS};
 use sierradb_io::os::OsOptions;
 use sierradb_io::{Io, Listener};
-use sierradb_net::{TlsAcceptor, TlsConnector, TlsFiles};
+use sierradb_net::{Endpoint, TlsAcceptor, TlsConnector, TlsFiles, split_address};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
-use crate::base::config::{Config, PlaintextPolicy, split_address};
+use crate::base::config::{Config, PlaintextPolicy};
 use crate::cli::tool::{ServerArgs, format_download_line, parse_utc_time};
 
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:9080";
@@ -76,28 +75,25 @@ pub(super) fn run_console(args: &ConsoleArgs) -> Result<(), Box<dyn std::error::
     if url.is_none() && !listen.ip().is_loopback() {
         return Err(format!("other machines could reach the console on {listen}; add --url, and either --https-cert or --behind-proxy").into());
     }
-    let Some((host, server_port)) = split_address(server.address()) else {
+    if split_address(server.address()).is_none() {
         return Err(format!(
             "invalid server address '{}'; write it as HOST:PORT",
             server.address()
         )
         .into());
-    };
+    }
     let port = ConsoleListener::bind(*listen, "--listen IP:PORT")?;
     let read = |files: TlsFiles| port.runtime.block_on(files.read(&port.io));
-    let mut options = ConsoleOptions {
+    let endpoint = Endpoint { user: None, password: None, ..server.endpoint() };
+    if let Some(files) = &endpoint.tls {
+        // Report unusable files now, and not to each visitor.
+        TlsConnector::new(&read(files.clone())?)?;
+    }
+    let options = ConsoleOptions {
         user: server.user.clone(),
         public_url: url.clone(),
-        ..port.options(server.address())
+        ..port.options(endpoint)
     };
-    if server.cacert.is_some() {
-        let connector = TlsConnector::new(&read(TlsFiles {
-            certificate: server.cert.clone(),
-            key: server.key.clone(),
-            authorities: server.cacert.clone(),
-        })?)?;
-        options.tls = Some(tls_dialer(&port.io, connector, host, server_port));
-    }
     let own = TlsFiles {
         certificate: args.https_cert.clone(),
         key: args.https_key.clone(),
@@ -114,20 +110,6 @@ pub(super) fn run_console(args: &ConsoleArgs) -> Result<(), Box<dyn std::error::
     writeln!(std::io::stdout(), "The console for {} is at {url}", server.address())?;
     port.serve(&console, tls.as_ref());
     Ok(())
-}
-
-fn tls_dialer(io: &Io, connector: TlsConnector, host: &str, port: u16) -> Dial {
-    let shared = Arc::new((io.clone(), connector, host.to_owned()));
-    Arc::new(move || {
-        let shared = Arc::clone(&shared);
-        Box::pin(async move {
-            let (io, connector, host) = &*shared;
-            let stream = io.net().connect(host, port).await.map_err(std::io::Error::other)?;
-            stream.set_nodelay(true);
-            let secured: Box<dyn Transport> = Box::new(connector.connect(host, stream).await?);
-            Ok(secured)
-        })
-    })
 }
 
 impl ConsoleListener {
@@ -149,8 +131,9 @@ impl ConsoleListener {
             SocketAddr::V6(it) if it.ip().is_unspecified() => it.set_ip(Ipv6Addr::LOCALHOST),
             _ => {}
         }
-        let console = Console::new(self.options(&server.to_string()))
-            .expect("only a public URL can be invalid");
+        let endpoint = Endpoint { address: server.to_string(), ..Endpoint::default() };
+        let console =
+            Console::new(self.options(endpoint)).expect("only a public URL can be invalid");
         let url = self.url();
         let thread = std::thread::Builder::new().name(THREAD_NAME.to_owned());
         match thread.spawn(move || self.serve(&console, None)) {
@@ -175,10 +158,10 @@ impl ConsoleListener {
         format!("http://{}/", self.listener.local_addr())
     }
 
-    fn options(&self, server: &str) -> ConsoleOptions {
+    fn options(&self, server: Endpoint) -> ConsoleOptions {
         ConsoleOptions {
-            server: server.to_owned(),
-            tls: None,
+            io: self.io.clone(),
+            server,
             user: None,
             public_url: None,
             port: self.listener.local_addr().port(),

@@ -1,7 +1,7 @@
 //! Access to the data, on a single-node server and in a cluster.
 //!
 //! [`store`] forwards appends and reads, and [`coordinator`] runs the requests of services on the leader of a bucket.
-//! [`member`] starts the cluster node, and uses the RESP client in [`resp_client`] to ask for admission.
+//! [`member`] starts the cluster node, and asks for its admission.
 //! [`positions`] and [`transaction_search`] combine reads of the store to find positions and the ends of transactions.
 
 pub(crate) mod capabilities;
@@ -13,6 +13,6 @@ pub(crate) mod marker_files;
 pub(crate) mod member;
 pub(crate) mod node_key;
 pub(crate) mod positions;
-pub(crate) mod resp_client;
+
 pub(crate) mod store;
 pub(crate) mod transaction_search;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use sierradb_client::{Event, StreamInfo};
-use sierradb_protocol::reply::EventBatch;
+use sierradb_protocol::reply::{Event, EventBatch, StreamInfo};
 
 use crate::error::{PageError, Result};
 use crate::limits::READ_EVENTS;

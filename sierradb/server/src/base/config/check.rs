@@ -18,8 +18,8 @@ use crate::base::config::{expand_tilde, hints, memory};
 use crate::base::limits::OP_LOG_MIN_BYTES;
 use crate::base::log_filter;
 use crate::base::logging::LogControl;
-use sierradb_net::TlsFiles;
 use sierradb_net::limits::MAX_LINK_FRAME_BYTES;
+use sierradb_net::{TlsFiles, split_address};
 use sierradb_protocol::KeyRule;
 
 /// The minimum length of the cluster secret. Anyone who can reach a node could brute-force a short one offline.
@@ -537,19 +537,6 @@ fn check_tls(settings: &Settings, machine: &MachineInfo) -> Result<Option<TlsCon
     Ok(Some(TlsConfig { files, plain }))
 }
 
-/// Host and port of `host:port` or `[v6]:port`.
-pub(crate) fn split_address(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let port = port.parse().ok()?;
-    let host = match host.strip_prefix('[') {
-        Some(inner) => inner.strip_suffix(']')?,
-        None if host.contains(':') => return None,
-        None => host,
-    };
-    let printable = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
-    (!host.is_empty() && printable).then_some((host, port))
-}
-
 fn database_options(settings: &Settings) -> Result<sierradb::DatabaseOptions, ConfigError> {
     let small = |key: &str| {
         let number = settings.number(key);
@@ -627,10 +614,6 @@ impl Settings {
         open.filter_map(|key| Some((key.name, self.text(key.name)?))).collect()
     }
 }
-
-/// The user that a login without a user name authenticates as. If this user has no password, unauthenticated
-/// connections also run as this user.
-pub(crate) const DEFAULT_USER: &str = "default";
 
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ mod tls;
 mod value;
 
 pub use check::{ClusterConfig, Config, MachineInfo, MdnsScope, Transport, check};
-pub(crate) use check::{DEFAULT_USER, split_address};
+
 pub use environment::{collect_sources, detect_machine, timestamp_mode};
 pub(crate) use environment::{expand_tilde, parse_path};
 pub(crate) use keys::{DEFAULT_CLUSTER_NAME, ValueKind};

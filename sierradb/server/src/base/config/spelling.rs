@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::keys::{Key, ValueKind};
-use super::split_address;
+use sierradb_net::split_address;
 
 const CLIENT_PORT: u16 = 9090;
 

@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
 use sierradb::{VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{DiskError, Io, OpenOptions};
+use sierradb_net::RespError;
 
 use super::archive::{Archive, ArchiveError};
 use super::args::{BundleArgs, BundleData, Redaction, value_name};
@@ -25,7 +26,6 @@ use crate::cli::flags::ServeFlags;
 use crate::cli::offline::{ProgressLine, as_json};
 use crate::cli::output::{EXIT_OK, fail, stderr, stdout};
 use crate::cli::tool::ServerArgs;
-use crate::data::resp_client::RespError;
 
 /// The placeholder `users.acl` for the bundle of a database that stores its users in the log. The bundle redacts those
 /// log records, so without this file a server would refuse to start on the bundled data.
@@ -176,7 +176,7 @@ impl Bundle<'_> {
     async fn query_server(&self, own: Option<&Config>) -> Result<ServerState, String> {
         let network = own.map(|own| &own.network);
         let (host, port) = match (&self.args.server, network) {
-            (Some(address), _) => config::split_address(address)
+            (Some(address), _) => sierradb_net::split_address(address)
                 .ok_or_else(|| format!("--server {address} is not host:port"))?,
             (None, Some(network)) => (network.client_host.as_str(), network.client_port),
             (None, None) => {

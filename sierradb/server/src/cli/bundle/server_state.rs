@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use sierradb_io::Io;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::ConfigQuery;
 use sierradb_protocol::{Command, Value};
 
 use crate::base::limits::{BUNDLE_REPLY_MAX_BYTES, BUNDLE_REPLY_TIMEOUT};
 use crate::cli::tool::ServerArgs;
-use crate::data::resp_client::{RespClient, RespError};
 
 /// The server's replies to `INFO` and `CONFIG GET`.
 pub(super) struct ServerState {
@@ -20,9 +20,13 @@ pub(super) struct ServerState {
 /// Fetches `INFO` and the settings. The time and size limits are lower than those of other subcommands, because bundles
 /// are often taken from a server that hangs.
 pub(super) async fn fetch_state(io: &Io, server: &ServerArgs) -> Result<ServerState, RespError> {
-    let mut peer =
-        RespClient::connect_with_limits(io, server, BUNDLE_REPLY_TIMEOUT, BUNDLE_REPLY_MAX_BYTES)
-            .await?;
+    let mut peer = RespClient::connect_with_limits(
+        io,
+        &server.endpoint(),
+        BUNDLE_REPLY_TIMEOUT,
+        BUNDLE_REPLY_MAX_BYTES,
+    )
+    .await?;
     let info = peer.request(&Command::Info(vec!["everything".into()])).await?;
     let settings = peer.request(&Command::Config(ConfigQuery::Get(vec!["*".into()]))).await?;
     let text = |it: &Value| String::from_utf8_lossy(&it.bytes().unwrap_or_default()).into_owned();

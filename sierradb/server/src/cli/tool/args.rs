@@ -9,8 +9,8 @@ use crate::base::config::{
     self, ConfigError, LoadedSettings, Origin, Value, environment, spelling,
 };
 use crate::cli::flags::ServeFlags;
+use crate::cli::tool::ServerArgs;
 use crate::cli::tool::time::{parse_seconds, parse_time};
-use crate::data::resp_client::args::ServerArgs;
 
 impl ServerArgs {
     /// Formats the connection flags for a suggested command, each with a leading space. The password is left out.
@@ -81,7 +81,7 @@ impl ServerArgs {
 
     fn fill_from_settings(&mut self, settings: &LoadedSettings) {
         let text = |key: &str| settings.settings.get(key).map(|setting| setting.value.to_string());
-        let reachable = |address: String| match config::split_address(&address) {
+        let reachable = |address: String| match sierradb_net::split_address(&address) {
             None | Some((_, 0)) => None,
             Some(("0.0.0.0" | "::", port)) => Some(format!("127.0.0.1:{port}")),
             Some(_) => Some(address),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use indicatif::HumanCount;
 use sierradb_io::{Io, Mono};
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{AppendEvent, EAppend, EStreams};
 use sierradb_protocol::reply::{ListedStream, StreamPage};
 use sierradb_protocol::{Command, Cursor, EventName, StreamId, id};
@@ -17,7 +18,6 @@ use crate::base::signals::stop_on_signal;
 use crate::cli::output::{EXIT_OK, fail, progress_bar};
 use crate::cli::tool::bench_server::TemporaryServer;
 use crate::cli::tool::{BenchArgs, ServerArgs};
-use crate::data::resp_client::{RespClient, RespError};
 
 /// Each stream of the benchmark has this prefix and a number.
 const STREAM_PREFIX: &str = "bench-";
@@ -54,7 +54,7 @@ pub async fn run_bench(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
 
 /// Returns whether the server has a stream that no benchmark has written.
 async fn find_other_stream(io: &Io, server: &ServerArgs) -> Result<bool, RespError> {
-    let mut peer = RespClient::connect(io, server).await?;
+    let mut peer = server.connect(io).await?;
     let mut cursor = Cursor::default();
     loop {
         let request = Command::EStreams(EStreams { cursor, prefix: None, count: Some(1_000) });
@@ -82,7 +82,7 @@ async fn run_and_print(io: &Io, args: &BenchArgs) -> std::io::Result<u8> {
 }
 
 async fn measure(io: &Io, args: &BenchArgs, stats: &CommandStats) -> Result<Duration, RespError> {
-    let connecting = (0..args.clients).map(|_| RespClient::connect(io, &args.server));
+    let connecting = (0..args.clients).map(|_| args.server.connect(io));
     let peers = try_join_all(connecting).await?;
     let (start, whole) = (io.clock().now(), Duration::from_secs(args.seconds));
     let clients = peers.into_iter().zip(0..).map(|(peer, number)| {

@@ -23,6 +23,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use sierradb_io::{Io, site};
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{
     EPScan, EPSeek, EPSeq, ERead, ESVer, EScan, ESeek, FollowFrom, ReadSources,
 };
@@ -40,7 +41,6 @@ use crate::cli::tool::dump::printer::Printer;
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::stdio::{Stdio, ToolOutput, fail, print_above_bar};
 use crate::cli::tool::{DumpFilter, ServerArgs};
-use crate::data::resp_client::{RespClient, RespError};
 use crate::serve::pubsub::json;
 
 pub(super) use exact::TRIMMED_FROM_FIELD;
@@ -170,7 +170,7 @@ async fn dump(
     let selector = filter.selector()?;
     let bar = new_progress_bar(console, 0, "events");
     let only = selected_source(filter)?;
-    let mut peer = RespClient::connect(io, server).await?;
+    let mut peer = server.connect(io).await?;
     let info = ServerInfo::fetch(&mut peer).await?;
     out.key_rule = info.field("key_rule").ok().flatten().map(str::to_owned);
     let mut remarks = Vec::new();

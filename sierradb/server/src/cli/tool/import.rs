@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use indicatif::{HumanCount, ProgressBar};
 use sierradb_io::{Io, TaskName};
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::{Syntax, escape_controls, quote_word};
 use tokio::sync::mpsc;
 
@@ -70,7 +71,6 @@ use crate::cli::tool::import_policy::VersionPolicy;
 use crate::cli::tool::import_writer::{ImportWriter, InputDeviations, StoredCounts, WriteError};
 use crate::cli::tool::server_info::ServerInfo;
 use crate::cli::tool::stdio::{Stdio, ToolOutput, print_above_bar};
-use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) use batcher::{Append, InputError};
 #[cfg(test)]
@@ -260,7 +260,7 @@ async fn import(
     outcome: &mut ImportReport,
 ) -> Result<(), ImportError> {
     let source = Source::open(io, &args.file).await?;
-    let mut peer = RespClient::connect(io, &args.server).await?;
+    let mut peer = args.server.connect(io).await?;
     let server = ServerInfo::fetch(&mut peer).await?;
     let preflight =
         Preflight::new(io, args, &mut peer, server.number("max_transaction_bytes")).await?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use sierradb_net::RespError;
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend, EWrite, WriteEvent};
 use sierradb_protocol::reply::{Appended, Event, MultiAppended, ReplyError};
 use sierradb_protocol::{
@@ -11,7 +12,6 @@ use sierradb_protocol::{
 use uuid::Uuid;
 
 use crate::cli::tool::import::{Append, EventLine, LineKind};
-use crate::data::resp_client::RespError;
 
 /// Whether the import keeps the stream versions in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sierradb_io::{Io, cold_sort_by_key, mutant};
+use sierradb_net::{REPLY_TIMEOUT, RespClient, RespError};
 use sierradb_protocol::command::{EGet, EPSeq, ESInfo, ESVer, Switch};
 use sierradb_protocol::reply::{Event, StreamInfo, read_position};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, PartitionId, StreamId, Value};
@@ -33,7 +34,6 @@ use crate::cli::tool::import_policy::{
     AppendFailure, AppendLocation, EventPresence, RetryDecision, StreamState, StreamStates,
     VersionPolicy, VersionRanges, explain_wrongver, stream_key,
 };
-use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
@@ -252,7 +252,7 @@ impl<'a> ImportWriter<'a> {
     ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
-            None => RespClient::connect(self.io, self.server).await?,
+            None => self.server.connect(self.io).await?,
         };
         self.fetch_partition_ends(&mut peer, appends).await?;
         let streams = fetch_next_versions(&mut peer, appends).await?;

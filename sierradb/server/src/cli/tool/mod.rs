@@ -3,8 +3,8 @@
 //! `restore` is here because it shares its code with `backup`.
 //!
 //! They use ordinary commands on the client port, so they can run on another machine, and users, permissions and TLS apply
-//! as for any client. [`ServerArgs`] holds the connection flags, and `data::resp_client` is the one RESP client that they all use, as
-//! does `debug-bundle`.
+//! as for any client. [`ServerArgs`] holds the connection flags, and opens a connection with the one RESP client of
+//! the binary, [`sierradb_net::RespClient`].
 //!
 //! Invariants:
 //!
@@ -23,13 +23,13 @@ mod import;
 mod import_policy;
 mod import_writer;
 mod ping;
+mod server_args;
 mod server_info;
 mod stdio;
 #[cfg(test)]
 mod tests;
 mod time;
 
-pub use crate::data::resp_client::args::ServerArgs;
 pub use args::{BenchArgs, DumpFilter, ImportArgs, PingArgs};
 pub use backup::{BackupArgs, RestoreArgs, run_backup, run_backup_on, run_restore, run_restore_on};
 pub use bench::run_bench;
@@ -40,6 +40,7 @@ pub use dump::{run_dump_events, run_dump_events_on};
 pub use group::{GroupAction, GroupArgs, run_group};
 pub use import::{run_import, run_import_on};
 pub use ping::{run_ping, run_ping_on};
+pub use server_args::ServerArgs;
 pub use stdio::ToolOutput;
 pub use time::parse_time;
 #[cfg(feature = "console")]

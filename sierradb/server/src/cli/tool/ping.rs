@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_io::Io;
+use sierradb_net::{RespClient, RespError, split_address};
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::base::config::split_address;
 use crate::cli::tool::PingArgs;
 use crate::cli::tool::stdio::{Stdio, ToolOutput, fail};
-use crate::data::resp_client::{RespClient, RespError};
 
 const HTTP_REPLY_BYTES: u64 = 16 << 10;
 
@@ -89,7 +88,7 @@ async fn check_health(io: &Io, args: &PingArgs) -> Health {
 }
 
 async fn query_health(io: &Io, args: &PingArgs) -> Result<Health, RespError> {
-    let mut peer = RespClient::connect(io, &args.server).await?;
+    let mut peer = args.server.connect(io).await?;
     peer.request(&Command::Ping(None)).await?;
     if args.alive {
         return Ok(Health::Good);

@@ -1,9 +1,8 @@
 //! Reads `INFO` fields for the `dump` and `import` subcommands, which must also work for a user who may not run `INFO`.
 
 use sierradb::Feature;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::{Command, Value};
-
-use crate::data::resp_client::{RespClient, RespError};
 
 /// The text of `INFO`, or the reason why there is none.
 #[derive(Debug)]

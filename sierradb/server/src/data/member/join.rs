@@ -5,16 +5,17 @@ use std::net::SocketAddr;
 use sha2::{Digest, Sha256};
 use sierradb_cluster::JoinInfo;
 use sierradb_io::{Io, NodeId, cold_sort_by_key};
-use sierradb_net::{multiaddr, socket_addr};
+use sierradb_net::{
+    Endpoint, RespClient, RespError, TlsFiles, multiaddr, socket_addr, split_address,
+};
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, ErrorCode, Value};
 use uuid::Uuid;
 
 use super::survey::SeedMember;
-use crate::base::config::{Config, split_address};
-use crate::data::resp_client::args::ServerArgs;
-use crate::data::resp_client::fields::{field, text};
-use crate::data::resp_client::{RespClient, RespError};
+use crate::base::config::Config;
+
+use crate::base::reply_fields::{field, text};
 
 /// The highest node id that a joining node tries when it has to guess the id of an existing member, because its user
 /// may not run `ECLUSTER STATUS`.
@@ -23,7 +24,7 @@ const MAX_GUESSED_NODE_ID: u16 = 1_024;
 /// The existing node through which a new node joins.
 pub(crate) struct ContactNode<'a> {
     io: &'a Io,
-    server: ServerArgs,
+    server: Endpoint,
 }
 
 /// The description of the cluster that a node gets before it joins.
@@ -73,16 +74,14 @@ impl From<RespError> for JoinFailure {
 impl<'a> ContactNode<'a> {
     /// Creates a handle for the node at the client address `address`, with the credentials from `config`.
     pub(crate) fn new(io: &'a Io, config: &Config, address: &str) -> Self {
-        let (server, user) = (Some(address.to_owned()), config.join_user.clone());
+        let (address, user) = (address.to_owned(), config.join_user.clone());
         let password = config.join_password.clone().or_else(|| config.password.clone());
         let password = password.or_else(|| Some(join_token(config.cluster_secret.as_deref())));
-        let mut server = ServerArgs { server, user, password, ..ServerArgs::default() };
-        if let Some(authorities) = &config.join_authorities {
+        let tls = config.join_authorities.clone().map(|authorities| {
             let own = config.tls.as_ref().map(|tls| tls.files.clone()).unwrap_or_default();
-            (server.cacert, server.cert, server.key) =
-                (Some(authorities.clone()), own.certificate, own.key);
-        }
-        Self { io, server }
+            TlsFiles { authorities: Some(authorities), ..own }
+        });
+        Self { io, server: Endpoint { address, user, password, tls, tls_name: None } }
     }
 
     /// Like [`Self::new`], for a member that was found at a seed.
@@ -93,7 +92,7 @@ impl<'a> ContactNode<'a> {
     }
 
     pub(crate) fn address(&self) -> &str {
-        self.server.address()
+        &self.server.address
     }
 
     /// Fetches a description of the cluster from the contacted node, without joining it.
@@ -173,10 +172,10 @@ async fn send_join(
     let Some((mut welcome, mut listens)) = welcome.zip(listens) else { return Ok(None) };
     // The host listens on a wildcard address, so use the IP address at which we reached it.
     if listens.ip().is_unspecified()
-        && let Some((host, port)) = split_address(server.address())
+        && let Some((host, port)) = split_address(&server.address)
         && let Ok(mut found) = io.net().resolve(host, port).await
     {
-        cold_sort_by_key(&mut found, |it| it.ip() != peer.stream.peer_addr().ip());
+        cold_sort_by_key(&mut found, |it| it.ip() != peer.peer_addr().ip());
         let is_alike = |it: &&SocketAddr| it.is_ipv4() == listens.is_ipv4();
         let asked = found.iter().find(is_alike).or(found.first());
         listens.set_ip(asked.map_or(listens.ip(), SocketAddr::ip));

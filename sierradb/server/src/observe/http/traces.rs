@@ -14,9 +14,9 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use sierradb_io::{Io, Prng, TaskName};
+use sierradb_net::split_address;
 use sierradb_protocol::ErrorCode;
 
-use crate::base::config::split_address;
 use crate::base::slow_log::SlowRequest;
 use crate::serve::shared::Shared;
 

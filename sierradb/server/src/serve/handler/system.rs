@@ -7,9 +7,8 @@ use sierradb_io::mutant;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{Auth, Hello, RespVersion};
 use sierradb_protocol::reply::HelloReply;
-use sierradb_protocol::{Refusal, Value};
+use sierradb_protocol::{DEFAULT_USER, Refusal, Value};
 
-use crate::base::config::DEFAULT_USER;
 use crate::read::plan::ReadContext;
 use crate::serve::handler::{Caller, routing};
 use crate::serve::session::state::SessionState;

@@ -15,11 +15,10 @@ use sierradb_net::{OutputBuffer, ProtocolError};
 use sierradb_protocol::command::{
     ClientCommand, Command, LibraryAttribute, Properties, Spec, table,
 };
-use sierradb_protocol::{ErrorCode, ParseError, Refusal, Request, StreamId, Word};
+use sierradb_protocol::{DEFAULT_USER, ErrorCode, ParseError, Refusal, Request, StreamId, Word};
 
 use crate::base::clients::Client;
 use crate::base::compute::offload_blocking;
-use crate::base::config::DEFAULT_USER;
 use crate::base::debug::json_line::JsonLine;
 use crate::base::ids::IdGenerator;
 use crate::base::knobs::LONG_REQUEST_WORDS;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use sierradb_protocol::DEFAULT_USER;
+
 use super::document::UserTable;
 use super::sharing::UserSync;
 use super::sources::AclChange;
 use super::{Users, login_record};
 use crate::base::clients::{Client, ClientSelector, Clients};
-use crate::base::config::DEFAULT_USER;
 use crate::base::limits::USERS_TICK;
 use crate::base::users_error::ChangeError;
 use crate::data::coordinator::{Coordinator, GROUPS_SERVICE, REFRESH_USERS};

@@ -5,10 +5,9 @@ use std::sync::Mutex;
 
 use sierradb_io::Io;
 use sierradb_protocol::command::Spec;
-use sierradb_protocol::{Quoted, Refusal};
+use sierradb_protocol::{DEFAULT_USER, Quoted, Refusal};
 
 use crate::base::clients::Client;
-use crate::base::config::DEFAULT_USER;
 use crate::base::limits::{DENIALS_GROUPED_MS, MAX_DENIALS};
 use crate::base::metrics::Counter;
 use crate::base::mutex::lock;

@@ -25,13 +25,12 @@ use bytes::Bytes;
 use sierradb::note::{self, NoteStream};
 use sierradb::{Arrival, Direction, EventRecord, Feature, ReadRange};
 use sierradb_cluster::{AnonymousAccess, PeerAuth};
-use sierradb_protocol::Refusal;
+use sierradb_protocol::{DEFAULT_USER, Refusal};
 
 use super::notes::{AclLines, StoredUsers, UserNotes, expected_version};
 use super::registry::Users;
 use super::sources::{AclChange, FileEdit};
 use crate::base::compute::on_own_thread;
-use crate::base::config::DEFAULT_USER;
 use crate::base::errors;
 use crate::base::limits::{USERS_CHANGE_TIMEOUT, USERS_TICK};
 use crate::base::users_error::UsersError;

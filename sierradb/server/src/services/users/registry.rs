@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use sierradb_cluster::UsersVersion;
 use sierradb_io::Io;
-use sierradb_protocol::Refusal;
 use sierradb_protocol::command::Auth;
+use sierradb_protocol::{DEFAULT_USER, Refusal};
 use tokio::sync::OwnedMutexGuard;
 
 use super::document::{AclDocument, UserTable, hash_lines};
@@ -18,7 +18,7 @@ use super::sources::{AclChange, ChangeOutcome, FileEdit, UserSources, UsersUpdat
 use super::user::User;
 use crate::base::clients::Client;
 use crate::base::compute::on_own_thread;
-use crate::base::config::{Config, DEFAULT_USER};
+use crate::base::config::Config;
 use crate::base::limits::MAX_LOGIN_BYTES;
 use crate::base::mutex::lock;
 use crate::base::users_error::UsersError;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use sierradb::backup::{AccessFile, AccessNotes};
 use sierradb::repair::LOST_EVENT_NAME;
 use sierradb_io::Io;
+use sierradb_protocol::DEFAULT_USER;
 
 use super::document::FILE_HEADER;
 use super::file;
@@ -15,7 +16,6 @@ use super::login_record::{Need, has_nopass_default};
 use super::notes::newest_lines;
 use super::sources::FILE_NAME;
 use super::stamp::VersionStamp;
-use crate::base::config::DEFAULT_USER;
 use crate::base::users_error::UsersError;
 use crate::data::marker_files::{USERS_CLOSED, USERS_NEW, USERS_OVERRIDDEN, USERS_RECOVERED};
 

@@ -13,12 +13,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use sierradb::Database;
 use sierradb_io::Io;
+use sierradb_protocol::DEFAULT_USER;
 
 use super::document::{AclDocument, UserTable};
 use super::file;
 use super::notes::Snapshot;
 use super::user::User;
-use crate::base::config::{Config, DEFAULT_USER};
+use crate::base::config::Config;
 use crate::base::limits::MAX_RULES;
 use crate::base::users_error::UsersError;
 use crate::data::marker_files;

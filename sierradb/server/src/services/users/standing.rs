@@ -10,14 +10,14 @@
 //! `ECLUSTER STATUS`, `JOIN` and `REPLACE`.
 
 use sierradb_net::is_same_machine;
-use sierradb_protocol::Refusal;
 use sierradb_protocol::command::{Acl, Command, Entry, Flag};
+use sierradb_protocol::{DEFAULT_USER, Refusal};
 
 use super::password::{Password, PasswordDigest};
 use super::registry::Users;
 use super::user::User;
 use crate::base::clients::Client;
-use crate::base::config::{Config, DEFAULT_USER};
+use crate::base::config::Config;
 use crate::data::member::join::join_token;
 
 /// The subcommands of `ECLUSTER` that a node sends in order to join or to replace a member.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use sierradb::backup::{BackupError, Closed, Cut, Frames, LogPlace, Moment, Origin};
 use sierradb_io::{Io, Mono};
+use sierradb_net::{REPLY_TIMEOUT, RespClient, RespError, split_address};
 use sierradb_protocol::command::EBackup;
 use sierradb_protocol::reply::{Fields, ReplyError};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
-use crate::base::config::{reread_secret, split_address};
+use crate::base::config::reread_secret;
 use crate::cli::tool::ServerArgs;
-use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
 /// The pause once every server has failed a request. A continuous backup loses this time, so it has the second value.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(500));
@@ -187,7 +187,7 @@ impl<'a> RemoteSource<'a> {
         let mut changed = self.server().clone();
         changed.password = changed.password_file.as_deref().and_then(reread_secret);
         if changed.password.is_some() && changed.password != self.server().password {
-            match RespClient::connect(self.io, &changed).await {
+            match changed.connect(self.io).await {
                 Ok(peer) => {
                     self.servers.pop_front();
                     self.servers.push_front(changed);
@@ -197,7 +197,7 @@ impl<'a> RemoteSource<'a> {
                 Err(error) => return Err(error),
             }
         }
-        RespClient::connect(self.io, self.server()).await
+        self.server().connect(self.io).await
     }
 
     fn server(&self) -> &ServerArgs {

@@ -1,6 +1,6 @@
 //! Why `sierradb cluster` exits with a failure.
 
-use crate::data::resp_client::RespError;
+use sierradb_net::RespError;
 
 /// The reason why the cluster is not in the requested state. `flags` holds the connection flags for suggested commands.
 #[derive(Debug, thiserror::Error)]

@@ -5,7 +5,7 @@ use std::fmt;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb_protocol::Value;
 
-use crate::data::resp_client::fields::{number, text};
+use crate::base::reply_fields::{number, text};
 
 /// A pending move of a bucket's replicas between nodes, as reported by `ECLUSTER MOVES`.
 #[derive(Debug, Default)]

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use sierradb_io::Io;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, ErrorCode};
 
@@ -13,7 +14,6 @@ use super::view::ClusterView;
 use super::wait::wait_for_goal;
 use super::{can_stop, down_nodes, status};
 use crate::cli::tool::stdio::{Stdio, ToolOutput, fail};
-use crate::data::resp_client::{RespClient, RespError};
 
 /// Runs a `cluster` subcommand. Returns the exit code: 0 if the cluster is in the requested state, 4 if `can-stop`
 /// could not run its check, and otherwise 3.
@@ -48,7 +48,7 @@ async fn run_action(
     console: &dyn ToolOutput,
 ) -> Result<(), ToolError> {
     let flags = action.server_args().format_flags();
-    let peer = &mut RespClient::connect(io, action.server_args()).await?;
+    let peer = &mut action.server_args().connect(io).await?;
     let (change, args): (NodeChange, _) = match action {
         ClusterAction::Status(_) => {
             let view = ClusterView::fetch(peer, &flags).await?;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::ECluster;
 use sierradb_protocol::{Command, PartitionId, PartitionSelector, Value};
 
 use super::moves::ReplicaMove;
 use crate::base::messages;
-use crate::data::resp_client::fields::{boolean, field, items, number, numbers, text};
-use crate::data::resp_client::{RespClient, RespError};
+use crate::base::reply_fields::{boolean, field, items, number, numbers, text};
 
 #[derive(Debug, Default)]
 pub(super) struct ClusterView {

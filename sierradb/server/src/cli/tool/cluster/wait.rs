@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use sierradb_io::Io;
+use sierradb_net::RespClient;
 
 use super::args::WaitArgs;
 use super::error::ToolError;
@@ -15,7 +16,6 @@ use super::moves::CopyProgress;
 use super::status;
 use super::view::ClusterView;
 use crate::cli::tool::ToolOutput;
-use crate::data::resp_client::RespClient;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -9,13 +9,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use sierradb_net::RespClient;
 use sierradb_protocol::reply::{Event, EventBatch, StreamInfo};
 use sierradb_protocol::{PartitionId, PartitionSelector};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::trims::parse_stream_id;
 use super::{BoundedSource, DumpError, PAGE_EVENTS, Source};
-use crate::data::resp_client::RespClient;
 
 /// The streams in which a repair collects lost events of unknown streams. Any of their versions can be trimmed.
 const LOST_PREFIX: &[u8] = b"sierradb.lost.";

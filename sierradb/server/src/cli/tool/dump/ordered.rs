@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use sierradb::Feature;
 use sierradb::removal::NOTICE_NAME;
 use sierradb_io::{mutant, site};
+use sierradb_net::RespError;
 use sierradb_protocol::command::{AllStart, Command, EAll};
 use sierradb_protocol::reply::{Event, EventPage};
 use sierradb_protocol::{ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value};
 
 use super::{BoundedSource, DumpError, Dumper, Source, warnings};
 use crate::data::positions::BEFORE_ALL;
-use crate::data::resp_client::RespError;
 
 /// The number of late events that are held back. Beyond it, their complete transactions become part of the dump.
 const MAX_LATE_EVENTS: u64 = 500;

@@ -3,13 +3,13 @@
 use std::fmt;
 
 use sierradb::removal::NOTICE_NAME;
+use sierradb_net::RespError;
 use sierradb_protocol::Position;
 use sierradb_protocol::command::AllStart;
 use sierradb_protocol::reply::{Event, EventPage};
 use uuid::Uuid;
 
 use super::{DumpError, Dumper};
-use crate::data::resp_client::RespError;
 
 /// The field of the first line of a continued dump that has its [`Predecessor`].
 pub(in crate::cli::tool) const AFTER_FIELD: &str = "dump_after";

@@ -1,6 +1,7 @@
 //! Lists the streams of a dump with their first visible versions, and describes a trimmed one in a line for `import`.
 
 use bytes::Bytes;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{ESInfo, EStreams};
 use sierradb_protocol::reply::{StreamInfo, StreamPage};
 use sierradb_protocol::{Command, Cursor, ErrorCode, PartitionId, PartitionSelector, StreamId};
@@ -8,7 +9,6 @@ use uuid::Uuid;
 
 use super::{DumpError, Source};
 use crate::base::debug::json_line::JsonLine;
-use crate::data::resp_client::{RespClient, RespError};
 
 const PAGE_STREAMS: u64 = 1_000;
 

@@ -1,13 +1,13 @@
 //! The warnings of `dump`: about filters that are probably mistakes, and about what it cannot show.
 
 use sierradb::Feature;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{Acl, EGroup, ERetain};
 use sierradb_protocol::{Command, Syntax, quote_word};
 
+use crate::base::reply_fields::items;
 use crate::cli::tool::DumpFilter;
 use crate::cli::tool::server_info::ServerInfo;
-use crate::data::resp_client::fields::items;
-use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) const NO_POSITION_WARNING: &str = "\
 warning: this dump has no last position for --after. That needs permission for EALL.";

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use sierradb_io::Io;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{EGroup, EPScan, GroupSeek, GroupStart, GroupUpdate, RetryStream};
 use sierradb_protocol::reply::{
     EventBatch, GroupInfo, ParkedStream, ReplyError, SeekPreview, read_each,
@@ -16,7 +17,6 @@ use super::args::{GroupAction, GroupArgs, RetryArgs, SeekArgs, SkipArgs};
 use super::print;
 use crate::base::limits::PARKED_LISTED_MAX;
 use crate::cli::output::{EXIT_OK, fail, stderr, stdout};
-use crate::data::resp_client::{RespClient, RespError};
 
 #[derive(Debug, thiserror::Error)]
 enum GroupToolError {
@@ -62,7 +62,7 @@ pub async fn run_group(io: &Io, args: &GroupArgs) -> std::io::Result<u8> {
 
 async fn run_action(io: &Io, mut action: GroupAction) -> Result<(), GroupToolError> {
     let server = &action.server_args().clone();
-    let peer = &mut RespClient::connect(io, server).await?;
+    let peer = &mut server.connect(io).await?;
     match action {
         GroupAction::List(_) => {
             let groups = fetch_groups(peer).await?;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::EGet;
 use sierradb_protocol::reply::Event;
 use sierradb_protocol::{Command, PartitionId, Syntax, Value, quote_word};
@@ -18,7 +19,6 @@ use crate::cli::tool::import::json_splitter::LineError;
 use crate::cli::tool::import::probe::{Probed, has_event, probe};
 use crate::cli::tool::import_policy::{AppendFailure, EventPresence, stream_key};
 use crate::cli::tool::import_writer::fetch_stored_events;
-use crate::data::resp_client::{RespClient, RespError};
 
 /// The number of copied ids that later lines are compared with. Two files of one name collide from their first line on.
 const REMEMBERED_IDS: usize = 1 << 16;

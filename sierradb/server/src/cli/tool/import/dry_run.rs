@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use indicatif::HumanCount;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::EScan;
 use sierradb_protocol::reply::{Event, EventBatch};
 use sierradb_protocol::{Command, PartitionId, StreamId, Value};
@@ -21,7 +22,6 @@ use crate::cli::tool::import_policy::{
     AppendFailure, VersionPolicy, VersionRanges, explain_version, stream_key,
 };
 use crate::cli::tool::import_writer::{fetch_next_versions, fetch_stored_events};
-use crate::data::resp_client::{RespClient, RespError};
 
 /// The maximum number of event ids that are remembered. Later ids are compared only with these, and the summary says so.
 const REMEMBERED_IDS: usize = 10_000_000;

@@ -4,12 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sierradb_net::RespError;
 use sierradb_protocol::Value;
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::Event;
 use uuid::Uuid;
-
-use crate::data::resp_client::RespError;
 
 type EventIdsByKey = BTreeMap<Uuid, BTreeSet<Uuid>>;
 

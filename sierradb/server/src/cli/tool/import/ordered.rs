@@ -4,12 +4,12 @@
 //! refused one. But its buckets sync independently, so a crash or a full disk can lose an append and keep a later one.
 //! Nothing can be inserted before the later one, so the import fails at such a *gap*, and leaves it open.
 
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{ClientCommand, EGet, Switch};
 use sierradb_protocol::{Command, ErrorCode, Value};
 
 use crate::cli::tool::import::Append;
 use crate::cli::tool::import_policy::{AppendFailure, StreamStates, VersionPolicy};
-use crate::data::resp_client::{RespClient, RespError};
 
 /// Runs of this many appends to one partition share their syncs well enough without the ordered mode.
 const LONG_RUN_APPENDS: usize = 64;

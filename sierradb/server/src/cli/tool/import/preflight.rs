@@ -3,6 +3,7 @@
 //! They need little memory, and few requests unless event ids are derived. `dry_run` adds the expensive ones.
 
 use sierradb_io::Io;
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::EPSeq;
 use sierradb_protocol::{Command, PartitionId, Value};
 
@@ -16,7 +17,6 @@ use crate::cli::tool::import::json_splitter::LineError;
 use crate::cli::tool::import::probe::has_event;
 use crate::cli::tool::import::stream_check::StreamCheck;
 use crate::cli::tool::import::time_order::TimeOrder;
-use crate::data::resp_client::{RespClient, RespError};
 
 pub(super) struct Preflight<'a> {
     args: &'a ImportArgs,

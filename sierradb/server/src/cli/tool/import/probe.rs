@@ -3,6 +3,7 @@
 //! A *probe* is an append that expects a version which no stream reaches. It stores nothing, but the server looks for
 //! duplicates before it checks versions.
 
+use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{AppendEvent, EGet};
 use sierradb_protocol::{Command, ErrorCode, ExpectedVersion, Value};
 use uuid::Uuid;
@@ -10,7 +11,6 @@ use uuid::Uuid;
 use crate::base::limits::IMPORT_WINDOW;
 use crate::cli::tool::import::{Append, EventLine};
 use crate::cli::tool::import_policy::build_request;
-use crate::data::resp_client::{RespClient, RespError};
 
 pub(in crate::cli::tool) const UNREACHABLE_VERSION: ExpectedVersion =
     ExpectedVersion::Exact(1 << 62);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sierradb_io::Io;
+use sierradb_net::{REPLY_TIMEOUT, RespClient, RespError};
 use sierradb_protocol::command::{EErase, EGet, ETrim};
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::Event;
@@ -19,7 +20,6 @@ use crate::cli::tool::import::json_splitter::LineError;
 use crate::cli::tool::import::missed_erasures::MissedErasures;
 use crate::cli::tool::import::{Append, EventLine, LineKind};
 use crate::cli::tool::import_policy::stream_key;
-use crate::data::resp_client::{REPLY_TIMEOUT, RespClient, RespError};
 
 /// The `REASON` that an import passes to `EERASE`.
 const REASON: &str = "sierradb import";
@@ -247,7 +247,7 @@ impl<'a> Remover<'a> {
     ) -> Result<(), RespError> {
         let mut peer = match self.peer.take() {
             Some(peer) => peer,
-            None => RespClient::connect(self.io, self.server).await?,
+            None => self.server.connect(self.io).await?,
         };
         let window = commands.get(..IMPORT_WINDOW).unwrap_or(commands);
         window.iter().for_each(|command| peer.queue(command));

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use sierradb_io::Io;
+use sierradb_protocol::DEFAULT_USER;
 
 use super::{AclChange, FILE_NAME, FileEdit, UserSources};
-use crate::base::config::DEFAULT_USER;
 use crate::services::users::document::AclDocument;
 use crate::services::users::file;
 use crate::services::users::fuzzing::{describe, may_hash_slowly};

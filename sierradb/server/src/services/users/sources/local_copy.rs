@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use sierradb_protocol::DEFAULT_USER;
+
 use super::{ChangeOutcome, UserSources, is_blank};
-use crate::base::config::DEFAULT_USER;
 use crate::base::users_error::UsersError;
 use crate::data::marker_files;
 use crate::services::users::document::{AclDocument, UserTable};

@@ -1,4 +1,4 @@
-//! Reads the fields of a reply map. A field that an earlier version lacks reads as absent or empty.
+//! Reads the fields of a reply map. A missing field reads as absent or empty.
 
 use sierradb_protocol::Value;
 

@@ -1,23 +1,21 @@
-//! The RESP client of all subcommands: connects, sets up TLS, logs in, pipelines requests and reads the replies.
-
-pub(crate) mod args;
-pub(crate) mod fields;
+//! The RESP client of the subcommands, the console and joining nodes: connects, sets up TLS, logs in, pipelines requests
+//! and reads the replies.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use sierradb_io::{Io, Stream, site};
-use sierradb_net::{Dialect, Encoder, ReplyDecoder, TlsConnector, TlsError, TlsFiles};
 use sierradb_protocol::reply::HelloReply;
-use sierradb_protocol::{Command, ErrorCode, Sink, Value};
+use sierradb_protocol::{Command, DEFAULT_USER, ErrorCode, Sink, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::base::config::{DEFAULT_USER, split_address};
-use crate::data::resp_client::args::ServerArgs;
+use crate::link::split_address;
+use crate::resp::{Dialect, Encoder, ReplyDecoder};
+use crate::tls::{TlsConnector, TlsError, TlsFiles};
 
 /// The reply timeout, which is longer than any request should take. Tools also stop retrying after this long without
 /// progress.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The major and minor version of the previous release. Older servers are refused.
@@ -26,8 +24,25 @@ const SERVER_VERSION_MIN: [u32; 2] = [0, 8];
 /// The maximum number of requests that `request_all` pipelines at once.
 const PIPELINE_DEPTH: u64 = 1_000;
 
+/// How to reach a server and log in. It has no `Debug`, so that no log can show the password.
+#[derive(Clone, Default)]
+pub struct Endpoint {
+    /// The client address, as `host:port`.
+    pub address: String,
+    /// The user, if that is not `default`.
+    pub user: Option<String>,
+    /// The password. Without it and without a user, the client does not log in.
+    pub password: Option<String>,
+    /// The files for TLS, which are read for each connection, or `None` for plaintext.
+    pub tls: Option<TlsFiles>,
+    /// The name that the server's certificate must have, if that is not the host of its address.
+    pub tls_name: Option<String>,
+}
+
+/// The failure of a connection or a request. The messages are worded for the command line.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum RespError {
+#[expect(missing_docs, reason = "each message names its fields")]
+pub enum RespError {
     #[error("failed to connect to {address}: {cause}")]
     Unreachable { address: String, cause: String },
     #[error("the connection to {address} failed: {cause}")]
@@ -52,11 +67,12 @@ pub(crate) enum RespError {
 
 impl RespError {
     /// A subcommand should not retry after a timeout, because it has already waited for [`REPLY_TIMEOUT`].
-    pub(crate) fn is_timeout(&self) -> bool {
+    pub fn is_timeout(&self) -> bool {
         matches!(self, Self::Timeout { .. })
     }
 
-    pub(crate) fn is_transient(&self) -> bool {
+    /// Returns whether another attempt may succeed without a change of settings.
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
             Self::PasswordMissing { .. }
@@ -71,31 +87,32 @@ impl RespError {
     }
 }
 
-pub(crate) struct RespClient {
+/// A connection to a server. After an error other than [`RespError::Refused`], it must not be used again.
+pub struct RespClient {
     io: Io,
-    pub(super) stream: Box<dyn Stream>,
+    stream: Box<dyn Stream>,
     address: String,
     requests: BytesMut,
-    pub(crate) replies: ReplyDecoder,
+    replies: ReplyDecoder,
     reply_timeout: Duration,
     /// How many partitions the database has.
-    pub(crate) partitions: u16,
+    pub partitions: u16,
 }
 
 impl RespClient {
     /// Connects and logs in, with [`REPLY_TIMEOUT`] as the timeout for each reply and no limit on reply size.
-    pub(crate) async fn connect(io: &Io, server: &ServerArgs) -> Result<Self, RespError> {
+    pub async fn connect(io: &Io, server: &Endpoint) -> Result<Self, RespError> {
         Self::connect_with_limits(io, server, REPLY_TIMEOUT, usize::MAX).await
     }
 
     /// Connects and logs in. `reply_timeout` and `max_reply_bytes` apply to every reply, including the login reply.
-    pub(crate) async fn connect_with_limits(
+    pub async fn connect_with_limits(
         io: &Io,
-        server: &ServerArgs,
+        server: &Endpoint,
         reply_timeout: Duration,
         max_reply_bytes: usize,
     ) -> Result<Self, RespError> {
-        let address = server.address().to_owned();
+        let address = server.address.clone();
         let unreachable =
             |cause: String| RespError::Unreachable { address: address.clone(), cause };
         let (host, port) =
@@ -104,9 +121,9 @@ impl RespClient {
         let stream = stream.ok_or_else(|| unreachable("timed out".to_owned()))?;
         let mut stream = stream.map_err(|error| unreachable(error.kind.to_string()))?;
         stream.set_nodelay(true);
-        if server.cacert.is_some() {
+        if let Some(files) = &server.tls {
             let no_tls = |cause: String| RespError::Tls { address: address.clone(), cause };
-            let connector = tls_connector(io, server).await.map_err(|it| no_tls(it.to_string()))?;
+            let connector = tls_connector(io, files).await.map_err(|it| no_tls(it.to_string()))?;
             let name = server.tls_name.as_deref().unwrap_or(host);
             stream = match io.timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await {
                 Some(Ok(stream)) => stream,
@@ -157,8 +174,13 @@ impl RespClient {
         Ok(peer)
     }
 
+    /// Returns the address at which the server was reached.
+    pub fn peer_addr(&self) -> std::net::SocketAddr {
+        self.stream.peer_addr()
+    }
+
     /// Buffers a request, which the next call to `next_reply` sends.
-    pub(crate) fn queue(&mut self, command: &Command) {
+    pub fn queue(&mut self, command: &Command) {
         self.queue_words(command.to_args());
     }
 
@@ -169,7 +191,7 @@ impl RespClient {
     }
 
     /// Sends the queued requests and returns the next reply. An error reply becomes `RespError::Refused`.
-    pub(crate) async fn next_reply(&mut self) -> Result<Value, RespError> {
+    pub async fn next_reply(&mut self) -> Result<Value, RespError> {
         // Most replies of a pipeline have already arrived, and need no timer.
         let received = self.requests.is_empty().then(|| self.replies.next_reply().ok()?).flatten();
         let (io, timeout) = (self.io.clone(), self.reply_timeout);
@@ -184,17 +206,15 @@ impl RespClient {
         }
     }
 
-    pub(crate) async fn request(&mut self, command: &Command) -> Result<Value, RespError> {
+    /// Sends a request and returns its reply.
+    pub async fn request(&mut self, command: &Command) -> Result<Value, RespError> {
         self.queue(command);
         self.next_reply().await
     }
 
     /// Pipelines requests and returns their replies in order. Stops at the first error, after which the connection must
     /// not be reused.
-    pub(crate) async fn request_all(
-        &mut self,
-        commands: &[Command],
-    ) -> Result<Vec<Value>, RespError> {
+    pub async fn request_all(&mut self, commands: &[Command]) -> Result<Vec<Value>, RespError> {
         let mut replies = Vec::with_capacity(commands.len());
         let depth = self.io.knob(site!("client.pipeline_depth"), PIPELINE_DEPTH, 1);
         for some in commands.chunks(usize::try_from(depth).unwrap_or(1)) {
@@ -237,9 +257,8 @@ impl RespClient {
     }
 }
 
-async fn tls_connector(io: &Io, server: &ServerArgs) -> Result<TlsConnector, TlsError> {
-    let ServerArgs { cacert, cert, key, .. } = server.clone();
-    TlsConnector::new(&TlsFiles { certificate: cert, key, authorities: cacert }.read(io).await?)
+async fn tls_connector(io: &Io, files: &TlsFiles) -> Result<TlsConnector, TlsError> {
+    TlsConnector::new(&files.read(io).await?)
 }
 
 /// Returns whether an error comes from TLS. Plain sockets never return `InvalidData`.

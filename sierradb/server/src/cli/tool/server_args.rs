@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use sierradb_io::Io;
+use sierradb_net::{Endpoint, RespClient, RespError, TlsFiles};
 
 use crate::base::config::parse_path;
 
@@ -38,9 +40,7 @@ pub struct ServerArgs {
     /// Whether the server was found in the settings of this machine, and not named with `--server`.
     #[arg(skip)]
     pub is_from_settings: bool,
-    /// The name that the server's certificate must have, if that is not the host of its address.
-    #[arg(skip)]
-    pub tls_name: Option<String>,
+
     /// The server's HTTP address, from the local configuration.
     #[arg(skip)]
     pub http_address: Option<String>,
@@ -49,5 +49,16 @@ pub struct ServerArgs {
 impl ServerArgs {
     pub(crate) fn address(&self) -> &str {
         self.server.as_deref().unwrap_or(DEFAULT_SERVER)
+    }
+
+    pub(crate) fn endpoint(&self) -> Endpoint {
+        let Self { user, password, cacert, cert, key, .. } = self.clone();
+        let files = TlsFiles { certificate: cert, key, authorities: cacert };
+        let tls = files.authorities.is_some().then_some(files);
+        Endpoint { address: self.address().to_owned(), user, password, tls, tls_name: None }
+    }
+
+    pub(crate) async fn connect(&self, io: &Io) -> Result<RespClient, RespError> {
+        RespClient::connect(io, &self.endpoint()).await
     }
 }
