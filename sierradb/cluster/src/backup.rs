@@ -67,7 +67,7 @@ impl Backups {
                 before = counts;
             }
         };
-        self.cx.io.timeout(STABLE_COUNT_TIMEOUT, stable).await.ok_or(BackupError::NoMoment)?
+        self.cx.io.timeout(STABLE_COUNT_TIMEOUT, stable).await.ok_or(BackupError::NoSnapshot)?
     }
 
     fn supports_backups(&self, node: NodeId) -> bool {

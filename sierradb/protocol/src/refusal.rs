@@ -259,7 +259,7 @@ pub enum Refusal {
     #[error(
         "the logs did not stand still for a moment: add NOPAUSE, or use the sierradb backup of this release"
     )]
-    NoMoment,
+    NoSnapshot,
     #[error("there is no group '{group}': create it with EGROUP CREATE")]
     NoSuchGroup { group: GroupName },
     #[error(
@@ -525,7 +525,7 @@ impl Refusal {
             | Self::FiltersInUse { .. }
             | Self::TooManyQueued
             | Self::Outrun { .. }
-            | Self::NoMoment
+            | Self::NoSnapshot
             | Self::GroupsContended
             | Self::RemovalContended
             | Self::ErasureBacklog { .. }

@@ -49,7 +49,7 @@ const FALLBACKS: [(&[Cause], &[&str]); 10] = [
     (&[], &[
         "recovery.damage", "recovery.both_slots_bad", "recovery.removals_discarded", "recovery.unreadable_space_renewed",
         "scrub.damage_found", "damage.sound_again", "segment.sealed_around_damage", "segment.seal_hopeless",
-        "segment.seal_sync_failed", "space.sync_failed", "space.prepare_failed", "log.mended", "replica.damage_cleared",
+        "segment.seal_sync_failed", "space.sync_failed", "space.prepare_failed", "log.repaired", "replica.damage_cleared",
         "replica.disk_failed",
     ]),
     (&[Cause::BadIndex], &[

@@ -76,7 +76,7 @@ async fn course(env: NodeEnv, appended: &Cell<u64>, done: &Cell<u64>) {
     feed.until(|feed| feed.watermark(PARTITION) == EVENTS).await;
     let (events, took) = count(&node, &io).await;
     assert!(events == EVENTS && took < SOON, "{events} events after {took:?}");
-    assert!(!node.database().is_level(PARTITION), "they come from others");
+    assert!(!node.database().is_caught_up(PARTITION), "they come from others");
     let begun = io.clock().now();
     node.close().await;
     let took = io.clock().now().since(begun);
@@ -86,7 +86,7 @@ async fn course(env: NodeEnv, appended: &Cell<u64>, done: &Cell<u64>) {
     machine.inject(Fault::Free);
     let node =
         Node::start(io.clone(), env.link.clone(), options(&env, 0)).await.expect("it starts");
-    while !node.database().is_level(PARTITION) || count(&node, &io).await.0 < EVENTS {
+    while !node.database().is_caught_up(PARTITION) || count(&node, &io).await.0 < EVENTS {
         io.sleep(Duration::from_millis(10)).await;
     }
     done.set(1);

@@ -90,8 +90,9 @@ impl Leaders {
     /// sent.
     async fn request_leadership(&self, leader: NodeId, handle: &ReplicaHandle) -> Option<bool> {
         // The bucket accepts no appends during a transfer, so catch up before requesting it.
-        let is_level = self.cx.io.timeout(BALANCE_INTERVAL, handle.catch_up()).await == Some(true);
-        if !is_level || self.cx.closing.is_cancelled() {
+        let is_caught_up =
+            self.cx.io.timeout(BALANCE_INTERVAL, handle.catch_up()).await == Some(true);
+        if !is_caught_up || self.cx.closing.is_cancelled() {
             return None;
         }
         let bucket = handle.log.bucket_id();

@@ -174,14 +174,14 @@ impl LeaderState {
             report.is_none_or(|it| it.life == *life && !it.has_replica(bucket_id, *id))
         });
         let (target, progress) = (look.layout.target_nodes(bucket_id), handle.progress());
-        let is_level = |it: &&Progress| it.is_caught_up;
+        let is_caught_up = |it: &&Progress| it.is_caught_up;
         let is_lost = |it: &&Progress| it.is_silent && self.is_replica_lost(look, bucket_id, it.id);
         let situation = MovePlanner {
             members,
             own: handle.id,
             target,
             voter_count: table.charter.voter_count(target.len()),
-            caught_up: progress.iter().filter(is_level).map(|it| it.id).collect(),
+            caught_up: progress.iter().filter(is_caught_up).map(|it| it.id).collect(),
             lost: progress.iter().filter(is_lost).map(|it| it.id).collect(),
             reachable: &look.reachable,
             zones: table.zones.as_ref(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Moment};
+use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Snapshot};
 use sierradb::{
     AppendError, AppendResult, Arrival, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
     Horizon, Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,
@@ -298,15 +298,15 @@ impl Node {
     /// Returns counts that are consistent by themselves, with a closed time if the cluster can close one.
     ///
     /// # Errors
-    /// Fails with [`BackupError::NoMoment`] if appends never stop for the time of two counts.
+    /// Fails with [`BackupError::NoSnapshot`] if appends never stop for the time of two counts.
     pub async fn stable_cut(&self) -> Result<Cut, BackupError> {
         let count = || self.parts.backups.stable_counts();
         if self.parts.features.is_enabled(self.read_mode(), Feature::Order).await
-            && let cut @ (Ok(_) | Err(BackupError::NoMoment)) = self.cut_with(count()).await
+            && let cut @ (Ok(_) | Err(BackupError::NoSnapshot)) = self.cut_with(count()).await
         {
             return cut;
         }
-        Ok(Cut { moment: self.moment_of(count().await?), closed: None })
+        Ok(Cut { snapshot: self.snapshot_of(count().await?), closed: None })
     }
 
     /// Reads committed frames for a backup, from any replica.
@@ -322,10 +322,10 @@ impl Node {
         count: impl Future<Output = Result<Vec<u64>, BackupError>>,
     ) -> Result<Cut, BackupError> {
         let close = || async { Ok(self.ordered_horizon().await?.time_ns) };
-        Cut::take(&self.parts.cx.io, close, async { Ok(self.moment_of(count.await?)) }).await
+        Cut::take(&self.parts.cx.io, close, async { Ok(self.snapshot_of(count.await?)) }).await
     }
 
-    fn moment_of(&self, events: Vec<u64>) -> Moment {
-        Moment { database: self.database_id(), ..self.parts.cx.database.moment_of(events) }
+    fn snapshot_of(&self, events: Vec<u64>) -> Snapshot {
+        Snapshot { database: self.database_id(), ..self.parts.cx.database.snapshot_of(events) }
     }
 }

@@ -52,7 +52,7 @@ impl ReadRouter {
         };
         let is_recent = io.clock().now().since(complete_at) < LOCAL_READ_AGE;
         // A reader that has been told of later events expects to find them.
-        is_recent && database.is_level(partition) && self.has_applied_removals(partition)
+        is_recent && database.is_caught_up(partition) && self.has_applied_removals(partition)
     }
 
     /// Records that a reader has seen another node's copy of a partition, which can be ahead of the local one.

@@ -15,7 +15,7 @@ impl ReadRouter {
     pub(crate) fn has_applied_removals(&self, partition: PartitionId) -> bool {
         let database = &self.cx.database;
         let hidden = self.removal_partition(partition.get() % database.bucket_count());
-        hidden.is_none_or(|hidden| database.is_level(hidden))
+        hidden.is_none_or(|hidden| database.is_caught_up(hidden))
     }
 
     pub(crate) async fn visit_with_trimmed(

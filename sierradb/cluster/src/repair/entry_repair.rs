@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use sierradb::replica::{EntryPlace, EntrySource, MendError, Mender, ReplicaEntry};
+use sierradb::replica::{EntryPlace, EntrySource, MendError, ReplicaEntry, SegmentRepair};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 
@@ -24,7 +24,7 @@ impl Repairer {
     /// Repairs the corrupt entries that reads detect, using copies from other nodes. Runs until the future is dropped.
     pub(crate) async fn repair_entries(self: Arc<Self>, handle: Arc<ReplicaHandle>) {
         loop {
-            let mender = handle.log.damaged().await;
+            let segment_repair = handle.log.damaged().await;
             while self.other_replica_nodes(handle.log.bucket_id()).is_empty() {
                 self.cx.io.sleep(REPAIR_RETRY_DELAY).await; // another node may join
             }
@@ -37,7 +37,7 @@ impl Repairer {
             let name = TaskName { role: "repair", key: bucket.into() };
             let retired = handle.retired.clone();
             let body = async move {
-                this.repair_segment(bucket, mender, &retired).await;
+                this.repair_segment(bucket, segment_repair, &retired).await;
                 drop(tell);
             };
             self.cx.io.spawner().dedicated(name, Box::pin(body));
@@ -45,11 +45,16 @@ impl Repairer {
         }
     }
 
-    async fn repair_segment(&self, bucket: u16, mut mender: Mender, retired: &Shutdown) {
-        let (segment, mut failures) = (mender.segment(), 0);
+    async fn repair_segment(
+        &self,
+        bucket: u16,
+        mut segment_repair: SegmentRepair,
+        retired: &Shutdown,
+    ) {
+        let (segment, mut failures) = (segment_repair.segment(), 0);
         let (mut turn, mut has_salvaged) = (0, false);
         while !retired.is_cancelled() && failures < REPAIR_ATTEMPTS {
-            let index = match mender.next().await {
+            let index = match segment_repair.next().await {
                 Ok(Some(index)) => index,
                 Ok(None) => return tracing::info!(bucket, segment, "segment is intact"),
                 Err(error) => {
@@ -59,12 +64,12 @@ impl Repairer {
                     continue;
                 }
             };
-            let place = EntryPlace { index, segment, offset: mender.offset() };
+            let place = EntryPlace { index, segment, offset: segment_repair.offset() };
             let written = if let Some(entry) = self.fetch_entry(bucket, index).await {
-                mender.write(&entry).await
+                segment_repair.write(&entry).await
             } else if let Some(entry) = self.salvage_entry(bucket, place, turn, retired).await {
                 has_salvaged = true;
-                mender.write_unverified(&entry).await
+                segment_repair.write_unverified(&entry).await
             } else {
                 self.cx.io.sleep(REPAIR_RETRY_DELAY).await;
                 continue;

@@ -4,7 +4,9 @@
 
 use std::path::PathBuf;
 
-use sierradb::replica::{EntryPlace, EntrySource, LogStart, Mender, ReplicaEntry, ReplicaLog};
+use sierradb::replica::{
+    EntryPlace, EntrySource, LogStart, ReplicaEntry, ReplicaLog, SegmentRepair,
+};
 use sierradb_io::{DiskError, Fut};
 
 use super::RecoveryError;
@@ -102,27 +104,28 @@ pub(super) enum ScanResult {
     Unrepairable(u64),
 }
 
-/// Scans a segment and gives `mender` an intact copy of each corrupt entry. `start` is the log's state when it was
+/// Scans a segment and gives `segment_repair` an intact copy of each corrupt entry. `start` is the log's state when it was
 /// opened.
 pub(super) async fn scan_segment(
-    mut mender: Mender,
+    mut segment_repair: SegmentRepair,
     start: &LogStart,
     bucket: u16,
     others: &[RecoveryInput],
 ) -> Result<ScanResult, RecoveryError> {
     let mut scanned = ScanResult::Intact;
-    while let Some(index) = mender.next().await? {
-        let offset = mender.offset();
+    while let Some(index) = segment_repair.next().await? {
+        let offset = segment_repair.offset();
         let mut copies = others.iter().filter_map(|other| other.log(bucket));
         let entry = loop {
             let Some(copy) = copies.next() else { return Ok(ScanResult::Unrepairable(offset)) };
             if let Some(entry) =
-                find_entry(copy, index, term_of(start, index), mender.segment(), offset).await
+                find_entry(copy, index, term_of(start, index), segment_repair.segment(), offset)
+                    .await
             {
                 break entry;
             }
         };
-        match mender.write(&entry).await {
+        match segment_repair.write(&entry).await {
             Ok(()) => {}
             Err(sierradb::replica::MendError::Disk(error)) => return Err(error.into()),
             Err(_) => return Ok(ScanResult::Unrepairable(offset)),

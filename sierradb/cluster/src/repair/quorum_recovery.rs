@@ -203,9 +203,9 @@ impl QuorumRecovery {
             if let Some((log, start)) = own.log(bucket) {
                 next = start.committed + 1;
                 for segment in log.segments() {
-                    let scanned = match log.mender(segment).await {
-                        Some(mender) => {
-                            scan_segment(mender.dry_run(), start, bucket, others).await?
+                    let scanned = match log.segment_repair(segment).await {
+                        Some(segment_repair) => {
+                            scan_segment(segment_repair.dry_run(), start, bucket, others).await?
                         }
                         None => ScanResult::Unrepairable(0),
                     };
@@ -366,8 +366,10 @@ async fn repair_entries(
 ) -> Result<(), RecoveryError> {
     for place in integrity.repairable.iter().chain(&integrity.unrepairable) {
         let Some((log, start)) = own.log(place.bucket) else { continue };
-        let scanned = match log.mender(place.segment).await {
-            Some(mender) => scan_segment(mender, start, place.bucket, others).await?,
+        let scanned = match log.segment_repair(place.segment).await {
+            Some(segment_repair) => {
+                scan_segment(segment_repair, start, place.bucket, others).await?
+            }
             None => ScanResult::Unrepairable(0),
         };
         if matches!(scanned, ScanResult::Unrepairable(_)) && integrity.repairable.contains(place) {
@@ -400,7 +402,7 @@ async fn copy_entries(
         next = entries.last().map_or(next, |last| last.index + 1);
         meter.add(entries.iter().map(ReplicaEntry::stored_len).sum());
         let ends_repair = is_last && is_damaged;
-        log.store(Order { ticket, entries, ends_repair, ..std::mem::take(&mut order) });
+        log.submit(Order { ticket, entries, ends_repair, ..std::mem::take(&mut order) });
         log.stored(ticket - 1).await.map_err(|cause| RecoveryError::Failed { cause })?;
         log.commit(next - 1);
         if is_last {

@@ -79,7 +79,14 @@ impl Repairer {
             let vote = refill.is_last.then_some((whole.term, whole.vote));
             ticket += 1;
             let ends_repair = refill.is_last;
-            handle.log.store(Order { clears_damage, ends_repair, ticket, vote, cut_from, entries });
+            handle.log.submit(Order {
+                clears_damage,
+                ends_repair,
+                ticket,
+                vote,
+                cut_from,
+                entries,
+            });
             handle.log.stored(ticket - 1).await?;
             whole.committed = refill.committed.min(from - 1).max(whole.committed);
             handle.log.commit(whole.committed);

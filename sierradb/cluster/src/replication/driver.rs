@@ -477,7 +477,7 @@ impl Driver {
                 }
                 self.submitted = order.ticket;
                 log.set_known_commit(self.replica.commit_index());
-                log.store(order);
+                log.submit(order);
             }
             Effect::Send(message) => {
                 self.has_voted |= is_vote(&message);

@@ -201,7 +201,7 @@ impl ReplicaHandle {
 
     pub(crate) fn set_members(&self, members: Membership) {
         if members.replicas().count() > 1 {
-            self.log.expect_mender();
+            self.log.register_repairer();
         }
         *lock(&self.members) = members;
     }

@@ -12,7 +12,7 @@ use sierradb_protocol::PartitionId;
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::mirror::Mirror;
-use super::origin::Moment;
+use super::origin::Snapshot;
 use crate::base::note::NoteStream;
 use crate::index::removed::frames::has_notes;
 use crate::repair::visit_readable_frames;
@@ -48,10 +48,13 @@ pub type AccessFiles = fn(&AccessNotes) -> Vec<AccessFile>;
 
 impl AccessNotes {
     /// Reads the notes that `mirror` has after `moment`, and perhaps some earlier ones.
-    pub(super) async fn after(mirror: &Mirror<'_>, moment: &Moment) -> Result<Self, BackupError> {
+    pub(super) async fn after(
+        mirror: &Mirror<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<Self, BackupError> {
         let mut notes = Self::default();
         let logs = mirror.logs();
-        let Some((log, restored)) = logs.first().zip(moment.events.first()) else {
+        let Some((log, restored)) = logs.first().zip(snapshot.events.first()) else {
             return Ok(notes);
         };
         let (wanted, mut events) = (log.end.events.saturating_sub(*restored), 0);

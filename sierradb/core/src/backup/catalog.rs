@@ -27,10 +27,10 @@ use sierradb_io::{DiskError, Io};
 use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::MISSING;
-use super::origin::{Closed, LogPlace, Moment};
+use super::origin::{Closed, LogPlace, Snapshot};
 use super::report::Corruption;
 use crate::base::features::Features;
-use crate::base::limits::{BACKUP_MOMENTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
+use crate::base::limits::{BACKUP_SNAPSHOTS, MAX_CATALOG_BYTES, MAX_SEGMENT_NUMBER};
 use crate::base::text_file;
 use crate::directory::data_dir::CATALOG_NAME;
 use crate::segment::file::{ActiveSegment, LogEnd, SegmentHeader};
@@ -45,12 +45,12 @@ const WHOLE_LOG: UnappliedStart = UnappliedStart { segment: 1, index: 0 };
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Catalog {
     /// The database's id, partition count, bucket count and size limits, stored as an empty snapshot at time 0.
-    beginning: Moment,
+    beginning: Snapshot,
     /// Where the logs end at the newest snapshot, by bucket.
     pub(super) logs: Vec<CopyEnd>,
     /// The time and per-bucket event counts of each snapshot, oldest first. Empty until the first backup run has
     /// finished.
-    moments: Vec<(u64, Vec<u64>)>,
+    snapshots: Vec<(u64, Vec<u64>)>,
     /// How far an interrupted backup run has copied each bucket's log.
     resume_points: BTreeMap<u16, CopyEnd>,
     /// The lengths of full segments, by bucket.
@@ -80,14 +80,15 @@ pub(super) struct UnappliedStart {
 }
 
 impl Catalog {
-    pub(super) fn new(moment: &Moment) -> Self {
+    pub(super) fn new(snapshot: &Snapshot) -> Self {
         let beginning =
-            Moment { time_ms: 0, events: vec![0; moment.events.len()], ..moment.clone() };
-        let logs = (0..).zip(&moment.events).map(|(id, _)| CopyEnd::empty(moment, id)).collect();
+            Snapshot { time_ms: 0, events: vec![0; snapshot.events.len()], ..snapshot.clone() };
+        let logs =
+            (0..).zip(&snapshot.events).map(|(id, _)| CopyEnd::empty(snapshot, id)).collect();
         Self {
             beginning,
             logs,
-            moments: Vec::new(),
+            snapshots: Vec::new(),
             resume_points: BTreeMap::new(),
             lengths: BTreeMap::new(),
             last_reread: (0, 0),
@@ -194,58 +195,59 @@ impl Catalog {
         }
     }
 
-    pub(super) fn is_same_database(&self, moment: &Moment) -> bool {
-        let names =
-            |it: &Moment| (it.database, it.partition_count, it.events.len(), it.segment_size_bytes);
-        names(&self.beginning) == names(moment)
+    pub(super) fn is_same_database(&self, snapshot: &Snapshot) -> bool {
+        let names = |it: &Snapshot| {
+            (it.database, it.partition_count, it.events.len(), it.segment_size_bytes)
+        };
+        names(&self.beginning) == names(snapshot)
     }
 
-    pub(super) fn is_compressed(&self, moment: &Moment) -> bool {
+    pub(super) fn is_compressed(&self, snapshot: &Snapshot) -> bool {
         self.compression_note
-            .zip(moment.events.first())
+            .zip(snapshot.events.first())
             .is_some_and(|(before, events)| before < *events)
     }
 
     /// Iterates over the snapshots, oldest first.
-    pub(super) fn snapshots(&self) -> impl DoubleEndedIterator<Item = Moment> {
-        let moment = |(time_ms, events): &(u64, Vec<u64>)| Moment {
+    pub(super) fn snapshots(&self) -> impl DoubleEndedIterator<Item = Snapshot> {
+        let snapshot = |(time_ms, events): &(u64, Vec<u64>)| Snapshot {
             time_ms: *time_ms,
             events: events.clone(),
             ..self.beginning.clone()
         };
-        self.moments.iter().map(moment)
+        self.snapshots.iter().map(snapshot)
     }
 
     /// Records a finished snapshot, whose logs end at the current resume points. If there are then too many snapshots,
     /// drops the snapshot whose removal leaves the smallest time gap relative to its age.
-    pub(super) fn add_snapshot(&mut self, moment: &Moment) {
+    pub(super) fn add_snapshot(&mut self, snapshot: &Snapshot) {
         self.logs = self.log_ends();
         self.resume_points.clear();
         let most = &mut self.beginning.max_transaction_bytes;
-        *most = moment.max_transaction_bytes.max(*most);
+        *most = snapshot.max_transaction_bytes.max(*most);
         // A clock that was set back must not make a later snapshot look earlier.
-        let now_ms = self.moments.last().map_or(0, |(time_ms, _)| *time_ms).max(moment.time_ms);
-        self.moments.push((now_ms, moment.events.clone()));
-        if self.moments.len() > BACKUP_MOMENTS {
-            let times = || self.moments.iter().map(|(time_ms, _)| u128::from(*time_ms));
+        let now_ms = self.snapshots.last().map_or(0, |(time_ms, _)| *time_ms).max(snapshot.time_ms);
+        self.snapshots.push((now_ms, snapshot.events.clone()));
+        if self.snapshots.len() > BACKUP_SNAPSHOTS {
+            let times = || self.snapshots.iter().map(|(time_ms, _)| u128::from(*time_ms));
             let gaps = times().zip(times().skip(2)).map(|(before, after)| {
                 (after.saturating_sub(before) << 64)
                     / (u128::from(now_ms).saturating_sub(before) + 1)
             });
             let least = gaps.enumerate().min_by_key(|(_, gap)| *gap).map_or(0, |(at, _)| at);
-            self.moments.remove(least + 1);
+            self.snapshots.remove(least + 1);
         }
     }
 
     /// Returns how many snapshots are not needed to restore the moments from `time_ms` on. The newest one at or before
     /// that time is needed.
     pub(super) fn count_expired(&self, time_ms: u64) -> usize {
-        self.moments.partition_point(|(taken_ms, _)| *taken_ms <= time_ms).saturating_sub(1)
+        self.snapshots.partition_point(|(taken_ms, _)| *taken_ms <= time_ms).saturating_sub(1)
     }
 
     /// Removes the [expired](Self::count_expired) snapshots, and returns their number.
     pub(super) fn remove_expired(&mut self, time_ms: u64) -> usize {
-        self.moments.drain(..self.count_expired(time_ms)).count()
+        self.snapshots.drain(..self.count_expired(time_ms)).count()
     }
 
     /// Replaces the catalog file `backup`. Durable on return.
@@ -326,8 +328,9 @@ impl Catalog {
     }
 
     pub(super) fn to_text_as(&self, format: &str) -> String {
-        let Moment { database, partition_count, segment_size_bytes, max_transaction_bytes, .. } =
-            &self.beginning;
+        let Snapshot {
+            database, partition_count, segment_size_bytes, max_transaction_bytes, ..
+        } = &self.beginning;
         let mut text = format!(
             "format = {format}\ndatabase = {database}\npartition_count = {partition_count}\nbucket_count = {}\n\
              segment_size_bytes = {segment_size_bytes}\nmax_transaction_bytes = {max_transaction_bytes}\n",
@@ -336,7 +339,7 @@ impl Catalog {
         for (id, log) in self.logs.iter().enumerate() {
             text += &format!("bucket.{id} = {}\n", format_end(log));
         }
-        for (number, (time_ms, events)) in self.moments.iter().enumerate() {
+        for (number, (time_ms, events)) in self.snapshots.iter().enumerate() {
             text += &format!("moment.{number} = {time_ms} {}\n", join_numbers(events));
         }
         for (id, point) in &self.resume_points {
@@ -368,7 +371,7 @@ impl Catalog {
 
     pub(super) fn parse(fields: &BTreeMap<&str, &str>) -> Option<Self> {
         let bucket_count: u16 = parse_field(fields, "bucket_count")?;
-        let beginning = Moment {
+        let beginning = Snapshot {
             database: parse_field(fields, "database")?,
             partition_count: parse_field(fields, "partition_count")?,
             segment_size_bytes: parse_field(fields, "segment_size_bytes")?,
@@ -414,7 +417,7 @@ impl Catalog {
             let numbers = parse_numbers(fields, &format!("moment.{number}"))?;
             let (time_ms, events) = numbers.split_first()?;
             (events.len() == catalog.logs.len()).then_some(())?;
-            catalog.moments.push((*time_ms, events.to_vec()));
+            catalog.snapshots.push((*time_ms, events.to_vec()));
         }
         Some(catalog)
     }

@@ -12,7 +12,7 @@ use super::error::BackupError;
 use super::files::{LogFiles, MISSING};
 use super::mirror::Mirror;
 use super::objects::{Location, ObjectMirror, resolve_error};
-use super::origin::Moment;
+use super::origin::Snapshot;
 use super::point::{LogTimes, RestoreRange, restore_range};
 use super::report::{Corruption, OnReport, Progress, Report};
 use super::target::TargetDisk;
@@ -26,13 +26,13 @@ use crate::segment::frame;
 #[non_exhaustive]
 pub struct Inspection {
     /// The snapshots that can be restored, oldest first.
-    pub good: Vec<Moment>,
+    pub good: Vec<Snapshot>,
     /// For each snapshot in `good`, the number of events that it should contain but lacks, because the server trimmed
     /// and compacted them after the snapshot was taken and before they were copied.
     pub trimmed_later: Vec<u64>,
     /// The snapshots that cannot be restored because they include corrupt data, oldest first. All are newer than the
     /// snapshots in `good`.
-    pub bad: Vec<Moment>,
+    pub bad: Vec<Snapshot>,
     /// The first fault of each corrupt file.
     pub corrupt: Vec<Corruption>,
     /// The error, if any, that prevented marking corrupt segments for repair by the next backup.
@@ -89,13 +89,13 @@ async fn verify_mirror(
         }
         progress.total_events += log.end.events;
     }
-    let moments: Vec<_> = mirror.catalog.snapshots().collect();
+    let snapshots: Vec<_> = mirror.catalog.snapshots().collect();
     let has_trims = mirror.catalog.needs.removals.contains(Feature::Trim);
-    let (mut good_events, mut trimmed_later) = (Vec::new(), vec![0; moments.len()]);
+    let (mut good_events, mut trimmed_later) = (Vec::new(), vec![0; snapshots.len()]);
     let mut times: Vec<_> = logs.iter().map(|log| LogTimes::new(&mirror, log)).collect();
     for ((bucket, log), times) in logs.iter().enumerate().zip(&mut times) {
         let ends: Vec<u64> =
-            moments.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
+            snapshots.iter().filter_map(|it| it.events.get(bucket).copied()).collect();
         // `next` indexes the first snapshot whose end in this log has not been reached yet. Empty snapshots cannot lack
         // events, so they are skipped.
         let (mut trims, mut next) = (TrimReplay::default(), ends.partition_point(|end| *end == 0));
@@ -123,8 +123,8 @@ async fn verify_mirror(
         good_events.push(good);
     }
     inspection.range = restore_range(&mirror, &times);
-    let is_good = |it: &Moment| it.events.iter().zip(&good_events).all(|(has, good)| has <= good);
-    (inspection.good, inspection.bad) = moments.into_iter().partition(is_good);
+    let is_good = |it: &Snapshot| it.events.iter().zip(&good_events).all(|(has, good)| has <= good);
+    (inspection.good, inspection.bad) = snapshots.into_iter().partition(is_good);
     trimmed_later.truncate(inspection.good.len());
     inspection.trimmed_later = trimmed_later;
     Ok(inspection)

@@ -12,7 +12,7 @@ use super::catalog::UnappliedStart;
 use super::error::BackupError;
 use super::files::ExpectedEnd;
 use super::objects::PieceWriter;
-use super::origin::{Frames, LogPlace, Moment, Origin};
+use super::origin::{Frames, LogPlace, Origin, Snapshot};
 use super::ranges::SequenceRanges;
 use super::report::Progress;
 use super::rewrite::compact_segment;
@@ -45,8 +45,8 @@ pub(super) struct CopyEnd {
 }
 
 impl CopyEnd {
-    pub(super) fn empty(moment: &Moment, bucket_id: u16) -> Self {
-        let (size, partitions) = (moment.segment_size_bytes, moment.partition_count.into());
+    pub(super) fn empty(snapshot: &Snapshot, bucket_id: u16) -> Self {
+        let (size, partitions) = (snapshot.segment_size_bytes, snapshot.partition_count.into());
         let segment = ActiveSegment::new(SegmentHeader::first(bucket_id + 1, size, partitions));
         Self { segment, last_frame_offset: 0, events: 0 }
     }

@@ -23,7 +23,7 @@ pub enum BackupError {
     #[error(transparent)]
     Origin(Box<dyn std::error::Error + Send + Sync>),
     #[error("could not take a consistent snapshot; retry")]
-    NoMoment,
+    NoSnapshot,
     // `sierradb backup` looks for this text in the server's reply, so it must stay the same across versions.
     #[error(
         "bucket {} has no valid entry {} at offset {} of segment {}: {cause}", place.bucket_id, place.index, place.offset, place.segment

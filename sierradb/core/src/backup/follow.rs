@@ -17,7 +17,7 @@ use sierradb_io::{Io, Mono, Shutdown, site};
 use super::catalog::UnappliedStart;
 use super::error::BackupError;
 use super::objects::Location;
-use super::origin::{Cut, Moment, Origin};
+use super::origin::{Cut, Origin, Snapshot};
 use super::ranges::SequenceRanges;
 use super::report::{OnReport, Report};
 use super::run::{BackupOptions, BackupRun, run_backup};
@@ -156,7 +156,7 @@ impl<O: Origin> BackupRun<'_, O> {
     }
 
     /// Reports the first snapshot of a continuous backup. From now on, new events are copied beside all long work.
-    pub(super) async fn begin_following(&mut self, cut: &Moment, snapshot: &Moment) {
+    pub(super) async fn begin_following(&mut self, cut: &Snapshot, snapshot: &Snapshot) {
         let Some(following) = &mut self.following else { return };
         following.has_begun = true;
         (self.on_report)(Report::Snapshot(snapshot.clone()));
@@ -167,7 +167,7 @@ impl<O: Origin> BackupRun<'_, O> {
     /// Copies and maintains the backup until it is stopped, which is an error with [`Self::has_stopped`].
     pub(super) async fn follow_until_stopped(
         &mut self,
-        mut now: Moment,
+        mut now: Snapshot,
     ) -> Result<(), BackupError> {
         let (io, mut pruned_segments) = (self.io, self.count_segments());
         while let Some(following) = self.begun() {
@@ -264,7 +264,7 @@ impl<O: Origin> BackupRun<'_, O> {
     }
 
     /// Adds a snapshot if the origin has anything new, and returns its cut unless the origin is unavailable.
-    async fn copy_next_cut(&mut self) -> Result<Option<Moment>, BackupError> {
+    async fn copy_next_cut(&mut self) -> Result<Option<Snapshot>, BackupError> {
         let io = self.io;
         let Some(following) = self.begun() else { return Ok(None) };
         let is_last = following.stop.is_cancelled();
@@ -286,28 +286,28 @@ impl<O: Origin> BackupRun<'_, O> {
             self.following.iter_mut().for_each(|it| it.heartbeat.restart(io));
             self.require_objects(is_last).await?;
             (self.on_report)(Report::Snapshot(snapshot));
-            self.report_to_origin(&cut.moment).await;
+            self.report_to_origin(&cut.snapshot).await;
         } else if self.begun().is_some_and(|it| it.heartbeat.fire(io)) || is_last {
             // This extends the range of `restore --at`, and proves that the target is still there and still ours.
             self.set_closed(&cut);
             self.save_catalog().await?;
             self.require_objects(is_last).await?;
-            self.report_to_origin(&cut.moment).await;
+            self.report_to_origin(&cut.snapshot).await;
         }
         if is_last {
             self.following.iter_mut().for_each(|it| it.has_ended = true);
             return Err(OpenError::Interrupted.into());
         }
-        Ok(Some(cut.moment))
+        Ok(Some(cut.snapshot))
     }
 
     /// Fails if the origin has become another database, or has lost events. The copy checks the chain of checksums.
-    fn require_continuation(&self, Cut { moment, .. }: &Cut) -> Result<(), BackupError> {
+    fn require_continuation(&self, Cut { snapshot, .. }: &Cut) -> Result<(), BackupError> {
         let dir = self.dir.to_owned();
-        if !self.catalog.is_same_database(moment) {
+        if !self.catalog.is_same_database(snapshot) {
             return Err(BackupError::OtherDatabase { dir });
         }
-        match self.catalog.logs.iter().zip(&moment.events).find(|(log, now)| log.events > **now) {
+        match self.catalog.logs.iter().zip(&snapshot.events).find(|(log, now)| log.events > **now) {
             Some((log, _)) => {
                 Err(BackupError::Diverged { dir, bucket_id: log.position().bucket_id })
             }
@@ -325,7 +325,7 @@ impl<O: Origin> BackupRun<'_, O> {
         }
     }
 
-    async fn report_to_origin(&mut self, cut: &Moment) {
+    async fn report_to_origin(&mut self, cut: &Snapshot) {
         let io = self.io;
         if self.begun().is_some_and(|it| it.report.fire(io)) {
             self.origin.inner.record_backup(cut).await;

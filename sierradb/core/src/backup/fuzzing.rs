@@ -7,7 +7,7 @@ use sierradb_io::Io;
 
 use super::catalog::Catalog;
 use super::objects::pieces::Pieces;
-use super::origin::Moment;
+use super::origin::Snapshot;
 use crate::base::text_file;
 use crate::directory::data_dir::CATALOG_NAME;
 
@@ -22,10 +22,10 @@ pub async fn check_catalog(io: &Io, dir: &Path, bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     check_pieces(text);
     let Some(catalog) = load(io, dir, text_file::encode(text)).await else { return false };
-    for moment in catalog.snapshots() {
-        assert!(moment.sizes().validate().is_ok(), "{moment:?}");
-        assert!(catalog.is_same_database(&moment), "{moment:?}");
-        assert_eq!(moment.events.len(), catalog.logs.len());
+    for snapshot in catalog.snapshots() {
+        assert!(snapshot.sizes().validate().is_ok(), "{snapshot:?}");
+        assert!(catalog.is_same_database(&snapshot), "{snapshot:?}");
+        assert_eq!(snapshot.events.len(), catalog.logs.len());
     }
     let mut file = store(io, dir, &catalog).await;
     assert!(file.len() <= 2 * bytes.len() + 64, "{} bytes became {}", bytes.len(), file.len());
@@ -73,7 +73,7 @@ async fn store(io: &Io, dir: &Path, catalog: &Catalog) -> Vec<u8> {
 fn with_next_snapshot(catalog: &Catalog) -> Catalog {
     let mut next = catalog.clone();
     if let Some(newest) = catalog.snapshots().next_back() {
-        next.add_snapshot(&Moment { time_ms: 0, ..newest.clone() });
+        next.add_snapshot(&Snapshot { time_ms: 0, ..newest.clone() });
         assert_eq!(next.snapshots().next_back(), Some(newest), "time does not go back");
         let oldest = catalog.snapshots().next();
         assert_eq!(next.snapshots().next(), oldest, "the oldest snapshot stays");

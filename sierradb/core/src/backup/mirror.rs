@@ -11,7 +11,7 @@ use super::erasure::Tombstones;
 use super::error::BackupError;
 use super::files::{LogFiles, LogReader, TOO_SHORT};
 use super::objects::ObjectMirror;
-use super::origin::{Frames, LogPlace, Moment};
+use super::origin::{Frames, LogPlace, Snapshot};
 
 /// A backup with at least one snapshot, opened for reading without a lock.
 pub(super) struct Mirror<'a> {
@@ -53,10 +53,10 @@ impl<'a> Mirror<'a> {
 
     /// Fails if a backup run has pruned the snapshot `moment` since the mirror was opened. The frames that were read
     /// meanwhile may then lack content.
-    pub(super) async fn require_unpruned(&self, moment: &Moment) -> Result<(), BackupError> {
+    pub(super) async fn require_unpruned(&self, snapshot: &Snapshot) -> Result<(), BackupError> {
         let oldest =
             Self::open(self.io, self.dir, self.objects.clone()).await?.catalog.snapshots().next();
-        if oldest.is_some_and(|it| it.event_count() > moment.event_count()) {
+        if oldest.is_some_and(|it| it.event_count() > snapshot.event_count()) {
             return Err(BackupError::Pruned { dir: self.dir.to_owned() });
         }
         Ok(())

@@ -76,7 +76,7 @@ pub use error::BackupError;
 pub use follow::follow;
 pub use fork::Fork;
 pub use objects::Location;
-pub use origin::{Closed, Cut, Frames, LogPlace, Moment, Origin};
+pub use origin::{Closed, Cut, Frames, LogPlace, Origin, Snapshot};
 pub use point::{PointError, RestorePoint, RestoreRange};
 pub use report::{Corruption, OnReport, Progress, Report};
 pub use restore::{RestoreOptions, Restored, restore_from};

@@ -21,7 +21,7 @@ pub trait Origin {
     ) -> impl Future<Output = Result<Frames, BackupError>> + Send;
 
     /// Tells the origin that a backup durably holds everything up to `moment`.
-    fn record_backup(&mut self, _moment: &Moment) -> impl Future<Output = ()> + Send {
+    fn record_backup(&mut self, _moment: &Snapshot) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }
@@ -31,7 +31,7 @@ pub trait Origin {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// The event counts, which can include events after the closed time.
-    pub moment: Moment,
+    pub snapshot: Snapshot,
     /// `None` if the origin cannot close a time, as with a failed disk. The counts are then consistent by themselves: with
     /// an event, they include all that were acknowledged before it was sent.
     pub closed: Option<Closed>,
@@ -57,23 +57,23 @@ impl Cut {
     pub async fn take<C: Future<Output = Result<u64, BackupError>>>(
         io: &Io,
         close: impl Fn() -> C,
-        count: impl Future<Output = Result<Moment, BackupError>>,
+        count: impl Future<Output = Result<Snapshot, BackupError>>,
     ) -> Result<Self, BackupError> {
         let wall_ms = io.clock().wall().0.saturating_sub(1);
         let mut closed = Closed { time_ns: close().await?, wall_ms };
-        let moment = count.await?;
+        let snapshot = count.await?;
         // An idle database is complete up to the time of the snapshot, which is the time that users see.
         io.sleep(Duration::from_millis(1)).await;
         if close().await.is_ok_and(|time_ns| time_ns == closed.time_ns) {
-            closed.wall_ms = moment.time_ms;
+            closed.wall_ms = snapshot.time_ms;
         }
-        Ok(Self { moment, closed: Some(closed) })
+        Ok(Self { snapshot, closed: Some(closed) })
     }
 }
 
 /// A snapshot of a database, given as one position in the log of every bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Moment {
+pub struct Snapshot {
     /// The id of the database.
     pub database: Uuid,
     /// The number of partitions in the database.
@@ -111,7 +111,7 @@ pub struct Frames {
     pub bytes: Bytes,
 }
 
-impl Moment {
+impl Snapshot {
     /// Returns the total number of events in all buckets.
     pub fn event_count(&self) -> u64 {
         self.events.iter().fold(0, |sum, events| sum.saturating_add(*events))

@@ -15,7 +15,7 @@ use super::copy::CopyEnd;
 use super::error::BackupError;
 use super::files::{LogFiles, LogReader};
 use super::mirror::{Mirror, frames_after};
-use super::origin::{LogPlace, Moment};
+use super::origin::{LogPlace, Snapshot};
 use super::report::{OnReport, Report};
 use super::trims::TrimReplay;
 use crate::base::removal::Removal;
@@ -90,7 +90,7 @@ impl RestorePoint {
 
 /// A point in a backup that can be restored.
 pub(super) struct FoundPoint {
-    pub(super) moment: Moment,
+    pub(super) snapshot: Snapshot,
     /// The trims of each log at the point.
     pub(super) trims: Vec<TrimReplay>,
     /// Whether the backup has all transactions up to the point, whatever the clocks of the servers did.
@@ -185,7 +185,7 @@ fn last_complete_ms(mirror: &Mirror<'_>, logs: &[LogTimes]) -> u64 {
 /// Fails with [`BackupError::Point`] if the point cannot be restored exactly, and if the backup cannot be read.
 pub(super) async fn find_point(
     mirror: &Mirror<'_>,
-    newest: &Moment,
+    newest: &Snapshot,
     point: RestorePoint,
     on_report: OnReport<'_>,
 ) -> Result<FoundPoint, BackupError> {
@@ -237,7 +237,7 @@ pub(super) async fn find_point(
     let trims: Vec<_> = prefixes.into_iter().map(|it| it.trims).collect();
     let events = trims.iter().map(|it| it.events).collect();
     Ok(FoundPoint {
-        moment: Moment { time_ms, events, ..newest.clone() },
+        snapshot: Snapshot { time_ms, events, ..newest.clone() },
         trims,
         is_proven,
         last_event,
@@ -287,7 +287,7 @@ struct LogScan<'a> {
 }
 
 impl<'a> LogScan<'a> {
-    fn new(log: &'a LogFiles<'a>, newest: &Moment, times: LogTimes) -> Self {
+    fn new(log: &'a LogFiles<'a>, newest: &Snapshot, times: LogTimes) -> Self {
         let (end, (buffer, trims)) =
             (CopyEnd::empty(newest, log.bucket_id()).segment, Default::default());
         Self { reader: log.reader(), end, buffer, times, trims }

@@ -14,7 +14,7 @@ use sierradb_io::site;
 use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::LogFiles;
-use super::origin::{Moment, Origin};
+use super::origin::{Origin, Snapshot};
 use super::pruning_state::PruningState;
 use super::report::Report;
 use super::rewrite::prune_segment;
@@ -27,7 +27,7 @@ impl<O: Origin> BackupRun<'_, O> {
     /// Prepares a run that compresses segments. On a nearly full disk it also prunes, so that the copy has room.
     pub(super) async fn prepare_pruning(
         &mut self,
-        now: &Moment,
+        now: &Snapshot,
         keep: Duration,
     ) -> Result<(), BackupError> {
         if self.objects.is_some() {
@@ -47,14 +47,18 @@ impl<O: Origin> BackupRun<'_, O> {
     }
 
     /// Returns the earliest moment that must stay restorable.
-    pub(super) fn window_start_ms(&self, now: &Moment, keep: Duration) -> u64 {
+    pub(super) fn window_start_ms(&self, now: &Snapshot, keep: Duration) -> u64 {
         // Use the earlier of two clocks, so that one which has jumped forward cannot remove recent snapshots.
         let now_ms = now.time_ms.min(self.io.clock().wall().0);
         now_ms.saturating_sub(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Removes the snapshots that no moment of the time `keep` before `now` needs, and frees their space.
-    pub(super) async fn prune(&mut self, now: &Moment, keep: Duration) -> Result<(), BackupError> {
+    pub(super) async fn prune(
+        &mut self,
+        now: &Snapshot,
+        keep: Duration,
+    ) -> Result<(), BackupError> {
         let snapshots = self.catalog.remove_expired(self.window_start_ms(now, keep));
         self.save_with_spare().await?;
         if snapshots > 0 {

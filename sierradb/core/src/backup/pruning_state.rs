@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::copy::CopyEnd;
 use super::error::BackupError;
 use super::files::LogFiles;
-use super::origin::{LogPlace, Moment};
+use super::origin::{LogPlace, Snapshot};
 use super::ranges::SequenceRanges;
 use super::trims::TrimReplay;
 use crate::base::limits::MAX_SEGMENT_NUMBER;
@@ -55,9 +55,9 @@ impl PruningState {
     }
 
     /// Returns the saved state of `log` if it covers at most `events` events, and otherwise the empty state.
-    pub(super) async fn load(log: &LogFiles<'_>, moment: &Moment, events: u64) -> Self {
-        let start = CopyEnd::empty(moment, log.end.position().bucket_id);
-        let empty = Self::new(moment.database, *start.segment.header());
+    pub(super) async fn load(log: &LogFiles<'_>, snapshot: &Snapshot, events: u64) -> Self {
+        let start = CopyEnd::empty(snapshot, log.end.position().bucket_id);
+        let empty = Self::new(snapshot.database, *start.segment.header());
         let saved = log.read_hint(NAME, usize::MAX).await.and_then(|bytes| empty.decode(&bytes));
         saved.filter(|it| it.trims.events <= events).unwrap_or(empty)
     }

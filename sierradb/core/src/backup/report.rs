@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::origin::Moment;
+use super::origin::Snapshot;
 
 /// The progress of a copy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub enum Report {
         total_bytes: u64,
     },
     /// A continuous backup has added this snapshot, which is durable.
-    Snapshot(Moment),
+    Snapshot(Snapshot),
     /// A continuous backup has failed to delete obsolete objects, for this reason. It tries again later.
     Undeleted(String),
 }

@@ -9,7 +9,7 @@ use sierradb_io::site;
 use super::copy::CopyEnd;
 use super::error::BackupError;
 use super::files::ExpectedEnd;
-use super::origin::{LogPlace, Moment, Origin};
+use super::origin::{LogPlace, Origin, Snapshot};
 use super::ranges::SequenceRanges;
 use super::run::BackupRun;
 use super::scrub::VerifyJob;
@@ -83,7 +83,7 @@ impl<O: Origin> BackupRun<'_, O> {
     pub(super) async fn reverify_old(
         &mut self,
         old_ends: &[CopyEnd],
-        now: &Moment,
+        now: &Snapshot,
         previous_ms: Option<u64>,
     ) -> Result<(), BackupError> {
         let (mut unknown, mut jobs, mut all) = (Vec::new(), Vec::new(), Vec::new());

@@ -18,7 +18,7 @@ use super::files::LogFiles;
 use super::fork::Fork;
 use super::mirror::{Mirror, frames_after};
 use super::objects::{Location, resolve_error};
-use super::origin::{LogPlace, Moment};
+use super::origin::{LogPlace, Snapshot};
 use super::point::{RestorePoint, find_point};
 use super::report::{OnReport, Progress, Report};
 use super::salvage;
@@ -63,7 +63,7 @@ pub struct RestoreOptions {
 #[non_exhaustive]
 pub struct Restored {
     /// The snapshot that was restored, or the time and the event counts of [`RestoreOptions::at`].
-    pub moment: Moment,
+    pub snapshot: Snapshot,
     /// The corruption that was skipped, for each bucket that had any. Lost events were replaced with placeholders.
     pub holes: Vec<HoleLoss>,
     /// The effect of each element of `holes` on erasures and trims.
@@ -98,7 +98,7 @@ pub struct Restored {
 
 /// What a restore copies.
 struct Selection {
-    moment: Moment,
+    snapshot: Snapshot,
     /// The trims of each log, if the search for a [`RestorePoint`] has replayed them.
     trims: Option<Vec<TrimReplay>>,
     access_files: AccessFiles,
@@ -125,13 +125,13 @@ impl FrameFilter<'_> {
 impl Restored {
     fn without_loss(
         mirror: &Mirror<'_>,
-        moment: Moment,
+        snapshot: Snapshot,
         key_rule: KeyRule,
         features: Features,
     ) -> Self {
         let (newest, closed) = (mirror.catalog.snapshots().next_back(), mirror.catalog.closed);
         Self {
-            moment,
+            snapshot,
             holes: Vec::new(),
             removal_losses: Vec::new(),
             trimmed_later: 0,
@@ -177,14 +177,14 @@ pub fn restore_from<'a>(
         }
         let first_ms = mirror.catalog.snapshots().next().map_or(0, |first| first.time_ms);
         let is_early_enough =
-            |it: &Moment| options.until_ms.is_none_or(|until| it.time_ms <= until);
-        let moment = mirror.catalog.snapshots().rfind(is_early_enough);
-        let moment = moment.ok_or(BackupError::TooEarly { first_ms })?;
-        let mut sizes = moment.sizes();
+            |it: &Snapshot| options.until_ms.is_none_or(|until| it.time_ms <= until);
+        let snapshot = mirror.catalog.snapshots().rfind(is_early_enough);
+        let snapshot = snapshot.ok_or(BackupError::TooEarly { first_ms })?;
+        let mut sizes = snapshot.sizes();
         let split = options.more_buckets.filter(|it| it.bucket_count != sizes.bucket_count);
         let split = split.map(|it| Split { bucket_count: it.bucket_count, groups: (it.groups)() });
         if let Some(split) = &split {
-            split.check(&moment, options)?;
+            split.check(&snapshot, options)?;
             sizes.bucket_count = split.bucket_count;
         }
         let restored = async {
@@ -200,10 +200,10 @@ pub fn restore_from<'a>(
                 objects.open_spool(dir).await;
             }
             let access_files = options.access_files.unwrap_or(|_| Vec::new());
-            let mut selection = Selection { moment, trims: None, access_files };
+            let mut selection = Selection { snapshot, trims: None, access_files };
             let (mut may_miss_events, mut last_event) = (false, None);
             if let Some(point) = options.at {
-                let found = find_point(&mirror, &selection.moment, point, on_report).await;
+                let found = find_point(&mirror, &selection.snapshot, point, on_report).await;
                 if matches!(found, Err(BackupError::Point { .. })) {
                     for dir in &created {
                         drop(io.disk().remove(dir).await); // it is harmless if it stays
@@ -211,7 +211,7 @@ pub fn restore_from<'a>(
                 }
                 let found = found?;
                 selection =
-                    Selection { moment: found.moment, trims: Some(found.trims), access_files };
+                    Selection { snapshot: found.snapshot, trims: Some(found.trims), access_files };
                 (may_miss_events, last_event) = (!found.is_proven, found.last_event);
             }
             let restored = match is_committed {
@@ -232,7 +232,7 @@ pub fn restore_from<'a>(
 async fn build_database(
     io: &Io,
     mirror: &Mirror<'_>,
-    Selection { moment, trims: searched, access_files }: Selection,
+    Selection { snapshot, trims: searched, access_files }: Selection,
     target: &Path,
     sizes: &DatabaseOptions,
     options: RestoreOptions,
@@ -242,14 +242,15 @@ async fn build_database(
     let mut manifest = Manifest::create(io, sizes);
     let staging = StagingDir::begin(io, target, &manifest).await?;
     let dir = staging.dir.as_path();
-    let mut progress = Progress { total_events: moment.event_count(), ..Progress::default() };
+    let mut progress = Progress { total_events: snapshot.event_count(), ..Progress::default() };
     on_report(Report::Copying(progress));
     let (mut corrupt_buckets, mut needs) = (Vec::new(), mirror.catalog.needs);
-    let removals = read_removals(mirror, &moment, searched.as_deref(), options, on_report).await?;
+    let removals =
+        read_removals(mirror, &snapshot, searched.as_deref(), options, on_report).await?;
     let (may_miss_erasures, trimmed_later) = summarize_removals(&removals);
-    let logs = mirror.logs().into_iter().zip(moment.events.clone());
+    let logs = mirror.logs().into_iter().zip(snapshot.events.clone());
     let mut expected_events = 0_u64;
-    let compresses = mirror.catalog.is_compressed(&moment);
+    let compresses = mirror.catalog.is_compressed(&snapshot);
     for ((source, events), (unapplied, trims)) in logs.zip(removals) {
         needs.merge(unapplied.needs);
         let searched = searched.as_ref().and_then(|it| it.get(usize::from(source.bucket_id())));
@@ -257,7 +258,7 @@ async fn build_database(
         if let Some(split) = &mut split {
             let removed = trims.as_ref().map(|it| &it.state);
             let writer =
-                SplitWriter::open(&source, dir, &moment, split, removed, compresses).await?;
+                SplitWriter::open(&source, dir, &snapshot, split, removed, compresses).await?;
             let copied = writer.copy(events, filter, &mut needs, &mut progress, on_report);
             for end in
                 Box::pin(copied).await.map_err(|error| source.attribute_error(mirror.dir, error))?
@@ -269,7 +270,7 @@ async fn build_database(
         }
         expected_events = expected_events.saturating_add(events);
         let bucket_id = source.end.position().bucket_id;
-        let mut writer = LogWriter::open(io, dir, CopyEnd::empty(&moment, bucket_id)).await?;
+        let mut writer = LogWriter::open(io, dir, CopyEnd::empty(&snapshot, bucket_id)).await?;
         let may_compact = trims.is_some() || compresses;
         writer.compresses = compresses;
         writer.removed = trims.unwrap_or_default().state;
@@ -297,10 +298,10 @@ async fn build_database(
         };
         store_state(io, dir, &end, &manifest).await?;
     }
-    let later_access = AccessNotes::after(mirror, &moment).await?;
+    let later_access = AccessNotes::after(mirror, &snapshot).await?;
     mirror.objects.iter().for_each(|it| it.close_spool());
     if searched.is_none() {
-        mirror.require_unpruned(&moment).await?;
+        mirror.require_unpruned(&snapshot).await?;
     }
     let mut database = open_indexed(io, dir, sizes, on_report).await?;
     let (mut holes, mut removal_losses) = (Vec::new(), Vec::new());
@@ -327,7 +328,7 @@ async fn build_database(
         }
         database = open_indexed(io, dir, sizes, on_report).await?;
     }
-    let (events, fork) = (count_events(&database), fork_record(&database, &moment));
+    let (events, fork) = (count_events(&database), fork_record(&database, &snapshot));
     let (features, key_rule) = (database.needed_features().await, database.key_rule());
     let access = later_access.with_restored(&database).await;
     let mut hidden = (0..database.bucket_count()).filter_map(|it| database.hidden_partition(it));
@@ -350,8 +351,8 @@ async fn build_database(
         return Err(BackupError::Unrestored { dir: target.to_owned(), cause });
     }
     access::write_files(io, target, access_files(&access)).await?;
-    staging.commit(&manifest, &fork, &moment.events).await?;
-    let complete = Restored::without_loss(mirror, moment, key_rule, features);
+    staging.commit(&manifest, &fork, &snapshot.events).await?;
+    let complete = Restored::without_loss(mirror, snapshot, key_rule, features);
     Ok(Restored {
         holes,
         removal_losses,
@@ -367,22 +368,22 @@ async fn build_database(
 /// backup uses the trim feature.
 async fn read_removals(
     mirror: &Mirror<'_>,
-    moment: &Moment,
+    snapshot: &Snapshot,
     searched: Option<&[TrimReplay]>,
     options: RestoreOptions,
     on_report: OnReport<'_>,
 ) -> Result<Vec<(Tombstones, Option<TrimReplay>)>, BackupError> {
     let (logs, mut removals, mut done_bytes) = (mirror.logs(), Vec::new(), 0);
-    let bytes_before = |place: LogPlace| place.bytes_before(moment.segment_size_bytes);
+    let bytes_before = |place: LogPlace| place.bytes_before(snapshot.segment_size_bytes);
     let total_bytes = logs.iter().map(|log| bytes_before(log.end.position())).sum();
-    for (log, events) in logs.iter().zip(moment.events.clone()) {
+    for (log, events) in logs.iter().zip(snapshot.events.clone()) {
         let (unapplied, mut trims) = (mirror.unapplied_tombstones(log.end).await?, None);
         let has_trims =
             mirror.catalog.needs.removals.union(unapplied.needs.removals).contains(Feature::Trim);
         if let Some(searched) = searched {
             trims = searched.get(usize::from(log.bucket_id())).filter(|_| has_trims).cloned();
         } else if has_trims {
-            let start = CopyEnd::empty(moment, log.end.position().bucket_id);
+            let start = CopyEnd::empty(snapshot, log.end.position().bucket_id);
             let on_read = &mut |place| {
                 let bytes = done_bytes + bytes_before(place);
                 on_report(Report::Verifying { bytes, total_bytes });
@@ -443,27 +444,27 @@ async fn finish_committed(
     io: &Io,
     dir: &Path,
     mirror: &Mirror<'_>,
-    Selection { moment, trims, .. }: Selection,
+    Selection { snapshot, trims, .. }: Selection,
     sizes: &DatabaseOptions,
     on_report: OnReport<'_>,
 ) -> Result<Restored, BackupError> {
     let not_empty = || BackupError::NotEmpty { dir: dir.to_owned(), name: MANIFEST_NAME.into() };
-    let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == moment.database);
+    let fork = Fork::load(io, dir).await.filter(|fork| fork.parent == snapshot.database);
     let fork = fork.ok_or_else(not_empty)?;
-    let later_access = AccessNotes::after(mirror, &moment).await?;
+    let later_access = AccessNotes::after(mirror, &snapshot).await?;
     let database = match open_db(io, dir, sizes).await {
         Err(OpenError::Fixed { .. }) => return Err(not_empty()),
         database => database?,
     };
     // A split changes the number of notes, so its logs cannot be compared with the counts of the snapshot.
-    let events = match usize::from(sizes.bucket_count) == moment.events.len() {
+    let events = match usize::from(sizes.bucket_count) == snapshot.events.len() {
         true => count_events(&database).ok(),
         false => Fork::restored_snapshot(io, dir).await,
     };
     let is_same =
-        fork_record(&database, &moment) == fork && events.as_ref() == Some(&moment.events);
+        fork_record(&database, &snapshot) == fork && events.as_ref() == Some(&snapshot.events);
     let mut restored =
-        Restored::without_loss(mirror, moment, database.key_rule(), database.features());
+        Restored::without_loss(mirror, snapshot, database.key_rule(), database.features());
     restored.access = later_access.with_restored(&database).await;
     database.close().await;
     if !is_same {
@@ -471,7 +472,7 @@ async fn finish_committed(
     }
     let options = RestoreOptions { accept_holes: true, ..RestoreOptions::default() };
     let removals =
-        read_removals(mirror, &restored.moment, trims.as_deref(), options, on_report).await?;
+        read_removals(mirror, &restored.snapshot, trims.as_deref(), options, on_report).await?;
     (restored.may_miss_erasures, restored.trimmed_later) = summarize_removals(&removals);
     staging::finish(io, dir).await;
     Ok(restored)
@@ -538,10 +539,10 @@ fn count_events(database: &Database) -> Result<Vec<u64>, BackupError> {
     (0..database.bucket_count()).map(|bucket_id| Ok(database.count_events(bucket_id)?)).collect()
 }
 
-fn fork_record(database: &Database, moment: &Moment) -> Fork {
+fn fork_record(database: &Database, snapshot: &Snapshot) -> Fork {
     let next = |partition| database.store.feed.watermark(PartitionId::new(partition));
-    let next_sequences = (0..moment.partition_count).map(next).collect();
-    Fork { parent: moment.database, next_sequences }
+    let next_sequences = (0..snapshot.partition_count).map(next).collect();
+    Fork { parent: snapshot.database, next_sequences }
 }
 
 /// Writes a restored bucket's `state` file: the log is committed up to the end of `last`, and has a single replica that

@@ -24,7 +24,7 @@ use super::files::LogFiles;
 use super::follow::Following;
 use super::objects::pieces::small_piece_bytes;
 use super::objects::{Location, ObjectMirror, PieceWriter, resolve_error};
-use super::origin::{Closed, Cut, Frames, LogPlace, Moment, Origin};
+use super::origin::{Closed, Cut, Frames, LogPlace, Origin, Snapshot};
 use super::report::{OnReport, Progress, Report};
 use super::source::verified_header;
 use super::target::{self, TargetDisk};
@@ -40,7 +40,7 @@ use crate::segment::frame;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackedUp {
     /// The snapshot that was added.
-    pub moment: Moment,
+    pub snapshot: Snapshot,
     /// The events and bytes that this run copied.
     pub added: Progress,
 }
@@ -68,7 +68,7 @@ pub(super) struct BackupRun<'a, O> {
     pub(super) on_report: Arc<dyn Fn(Report) + Send + Sync + 'a>,
     pub(super) keep: Option<Duration>,
     /// The oldest snapshot when the run began, or when it last pruned.
-    pub(super) oldest_at_start: Option<Moment>,
+    pub(super) oldest_at_start: Option<Snapshot>,
     /// The ends of the logs at the snapshot up to which tombstones were last applied.
     pub(super) erased_ends: Vec<CopyEnd>,
     saved_at: Mono,
@@ -120,17 +120,17 @@ pub(super) async fn run_backup(
         None => (Some(lock(io, dir).await?), Catalog::load(io, dir).await?),
     };
     let cut = origin.cut().await?;
-    let moment = cut.moment.clone();
+    let snapshot = cut.snapshot.clone();
     if let (Some(objects), Some(_)) = (&objects, &following) {
         objects.remember_small_pieces();
     }
-    moment.sizes().validate()?;
+    snapshot.sizes().validate()?;
     let catalog = match catalog {
-        Some(catalog) if catalog.is_same_database(&moment) => catalog,
+        Some(catalog) if catalog.is_same_database(&snapshot) => catalog,
         Some(catalog) if catalog.snapshots().next().is_some() => {
             return Err(BackupError::OtherDatabase { dir: dir.to_owned() });
         }
-        Some(_) | None => Catalog::new(&moment),
+        Some(_) | None => Catalog::new(&snapshot),
     };
     let origin = ThrottledOrigin::new(io, origin, pace);
     let (saved_at, oldest_at_start) = (io.clock().now(), catalog.snapshots().next());
@@ -153,7 +153,7 @@ pub(super) async fn run_backup(
     };
     let added = Box::pin(async {
         let added = run.add_snapshot(&cut).await?;
-        run.follow_until_stopped(moment.clone()).await.map(|()| added)
+        run.follow_until_stopped(snapshot.clone()).await.map(|()| added)
     });
     let added = added.await.map_err(|it| resolve_error(run.objects.as_deref(), it));
     if run.has_stopped() {
@@ -166,7 +166,7 @@ pub(super) async fn run_backup(
             run.objects.as_deref().map_or(Ok(()), ObjectMirror::require_deleted)
         });
         ended.await.map_err(|it| resolve_error(run.objects.as_deref(), it))?;
-        return Ok(BackedUp { moment, added: Progress::default() });
+        return Ok(BackedUp { snapshot, added: Progress::default() });
     }
     match (&run.objects, &added) {
         (None, _) | (_, Ok(_)) => {}
@@ -180,7 +180,7 @@ pub(super) async fn run_backup(
     let added = added?;
     run.objects.as_deref().map_or(Ok(()), ObjectMirror::require_deleted)?;
     disk.report_skipped_sync(&mut |it| (run.on_report)(it));
-    run.origin.inner.record_backup(&moment).await;
+    run.origin.inner.record_backup(&snapshot).await;
     Ok(added)
 }
 
@@ -205,11 +205,11 @@ impl<'a, O: Origin> BackupRun<'a, O> {
     }
 
     async fn add_snapshot(&mut self, cut: &Cut) -> Result<BackedUp, BackupError> {
-        let moment = &cut.moment;
+        let snapshot = &cut.snapshot;
         if let Some(fault) = self.catalog.fault.take() {
             (self.on_report)(Report::SpareCatalogUsed(fault));
         }
-        self.compare_with_origin(moment).await?;
+        self.compare_with_origin(snapshot).await?;
         // Write the catalog before any segment, so that segments without a catalog are never mistaken for a backup.
         // Also, a killed run may have left its catalog unsynced, and after a power loss the catalog must not refer to
         // data that is truncated below.
@@ -220,15 +220,15 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         self.repair_piece_list().await?;
         self.repair_suspects().await?;
         if let Some(keep) = self.keep {
-            self.prepare_pruning(moment, keep).await?;
+            self.prepare_pruning(snapshot, keep).await?;
         }
         self.prepare_pieces().await?;
         let old_ends = self.catalog.log_ends();
         let previous_ms = self.catalog.snapshots().next_back().map(|previous| previous.time_ms);
         let added = self.copy_logs(cut).await?;
-        let snapshot = self.list_snapshot(cut);
+        let listed = self.list_snapshot(cut);
         self.save_with_spare().await?;
-        self.begin_following(moment, &snapshot).await;
+        self.begin_following(snapshot, &listed).await;
         // In object storage, this also confirms that all uploads have arrived.
         if self.has_new_suspects || self.objects.is_some() {
             self.repair_suspects().await?;
@@ -237,20 +237,20 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         if self.is_following() {
             self.save_with_spare().await?; // the pieces with erased content must not wait for the verification
         }
-        self.reverify_old(&old_ends, moment, previous_ms).await?;
+        self.reverify_old(&old_ends, snapshot, previous_ms).await?;
         if let Some(keep) = self.keep {
-            self.prune(moment, keep).await?;
+            self.prune(snapshot, keep).await?;
         }
         if self.objects.is_some() {
             self.save_with_spare().await?; // deletes the pieces that this run has replaced
         }
-        Ok(BackedUp { moment: snapshot, added })
+        Ok(BackedUp { snapshot: listed, added })
     }
 
     /// Lists the copied logs as the snapshot of `cut`, and returns that.
-    pub(super) fn list_snapshot(&mut self, cut: &Cut) -> Moment {
+    pub(super) fn list_snapshot(&mut self, cut: &Cut) -> Snapshot {
         let events = self.catalog.log_ends().iter().map(|log| log.events).collect();
-        let snapshot = Moment { events, ..cut.moment.clone() };
+        let snapshot = Snapshot { events, ..cut.snapshot.clone() };
         self.catalog.add_snapshot(&snapshot);
         self.set_closed(cut);
         snapshot
@@ -264,9 +264,9 @@ impl<'a, O: Origin> BackupRun<'a, O> {
 
     /// Checks that each log of the source database continues the backup's last snapshot. Discards any resume point from
     /// which the source has diverged.
-    async fn compare_with_origin(&mut self, moment: &Moment) -> Result<(), BackupError> {
+    async fn compare_with_origin(&mut self, snapshot: &Snapshot) -> Result<(), BackupError> {
         let mut resumed_events = 0;
-        for (log, events) in self.catalog.logs.clone().into_iter().zip(moment.events.clone()) {
+        for (log, events) in self.catalog.logs.clone().into_iter().zip(snapshot.events.clone()) {
             let bucket_id = log.position().bucket_id;
             if let Some(point) = self.catalog.resume_point(bucket_id) {
                 match self.matches_origin(&point, events).await {
@@ -341,10 +341,10 @@ impl<'a, O: Origin> BackupRun<'a, O> {
         let _appends = Arc::clone(&self.append_lock).lock_owned().await;
         let ends = self.catalog.log_ends();
         let had: u64 = ends.iter().map(|log| log.events).sum();
-        let total_events = cut.moment.event_count().saturating_sub(had);
+        let total_events = cut.snapshot.event_count().saturating_sub(had);
         let (mut progress, mut unsynced) =
             (Progress { total_events, ..Progress::default() }, VecDeque::new());
-        for (log, events) in ends.into_iter().zip(cut.moment.events.clone()) {
+        for (log, events) in ends.into_iter().zip(cut.snapshot.events.clone()) {
             if log.events >= events && self.is_following() {
                 continue;
             }

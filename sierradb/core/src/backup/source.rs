@@ -7,7 +7,7 @@ use sierradb_io::File;
 use sierradb_protocol::PartitionId;
 
 use super::error::BackupError;
-use super::origin::{Cut, Frames, LogPlace, Moment, Origin};
+use super::origin::{Cut, Frames, LogPlace, Origin, Snapshot};
 use crate::base::error::ReadError;
 use crate::base::knobs::BACKUP_READ_BYTES;
 use crate::bucket::state::Bucket;
@@ -22,7 +22,7 @@ impl Origin for Database {
     async fn cut(&mut self) -> Result<Cut, BackupError> {
         match self.closed_cut().await {
             Ok(cut) => Ok(cut),
-            Err(_) => Ok(Cut { moment: self.count_all()?, closed: None }),
+            Err(_) => Ok(Cut { snapshot: self.count_all()?, closed: None }),
         }
     }
 
@@ -46,7 +46,7 @@ impl Database {
         Cut::take(&self.store.io, close, async { Ok(self.count_all()?) }).await
     }
 
-    fn count_all(&self) -> Result<Moment, ReadError> {
+    fn count_all(&self) -> Result<Snapshot, ReadError> {
         let buckets = (0..self.bucket_count()).map(|bucket_id| self.open_bucket(bucket_id));
         let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
         // Lock the segments of all buckets at once for a consistent count: events become visible under these locks
@@ -54,13 +54,13 @@ impl Database {
         let locked: Vec<_> = buckets.iter().map(|bucket| bucket.segment_set.read()).collect();
         let events =
             buckets.iter().zip(&locked).map(|(bucket, it)| self.committed_events(bucket, it));
-        Ok(self.moment_of(events.collect::<Result<_, _>>()?))
+        Ok(self.snapshot_of(events.collect::<Result<_, _>>()?))
     }
 
     /// Builds a snapshot at the current time from the event count of each bucket.
-    pub fn moment_of(&self, events: Vec<u64>) -> Moment {
+    pub fn snapshot_of(&self, events: Vec<u64>) -> Snapshot {
         let settings = self.store.settings();
-        Moment {
+        Snapshot {
             database: self.identity(),
             partition_count: settings.partition_count,
             segment_size_bytes: settings.segment_size_bytes,

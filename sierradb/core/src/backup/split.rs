@@ -21,7 +21,7 @@ use super::copy::{CopyEnd, Requirements};
 use super::error::BackupError;
 use super::files::LogFiles;
 use super::mirror::frames_after;
-use super::origin::{LogPlace, Moment};
+use super::origin::{LogPlace, Snapshot};
 use super::report::{OnReport, Progress, Report};
 use super::restore::{FrameFilter, RestoreOptions};
 use crate::base::limits::MAX_BUCKET_COUNT;
@@ -77,10 +77,10 @@ impl Split {
     /// Fails unless `moment` can be restored with this bucket count and these options.
     pub(super) fn check(
         &self,
-        moment: &Moment,
+        snapshot: &Snapshot,
         options: RestoreOptions,
     ) -> Result<(), BackupError> {
-        let (partitions, old) = (moment.partition_count, moment.sizes().bucket_count);
+        let (partitions, old) = (snapshot.partition_count, snapshot.sizes().bucket_count);
         let has_hidden = |buckets| count_with_hidden(partitions, buckets).is_some();
         let is_possible = |new: &u16| {
             new.is_multiple_of(old)
@@ -111,7 +111,7 @@ impl Split {
 
 pub(super) struct SplitWriter<'a> {
     io: &'a Io,
-    moment: &'a Moment,
+    snapshot: &'a Snapshot,
     split: &'a mut Split,
     source: &'a LogFiles<'a>,
     old_count: u16,
@@ -128,19 +128,19 @@ impl<'a> SplitWriter<'a> {
     pub(super) async fn open(
         source: &'a LogFiles<'a>,
         dir: &Path,
-        moment: &'a Moment,
+        snapshot: &'a Snapshot,
         split: &'a mut Split,
         removed: Option<&'a RemovalState>,
         compresses: bool,
     ) -> Result<Self, BackupError> {
-        let (io, old_count, mut parts) = (source.io, moment.sizes().bucket_count, Vec::new());
+        let (io, old_count, mut parts) = (source.io, snapshot.sizes().bucket_count, Vec::new());
         for bucket_id in
             (source.end.position().bucket_id..split.bucket_count).step_by(old_count.into())
         {
-            let start = CopyEnd::empty(moment, bucket_id);
+            let start = CopyEnd::empty(snapshot, bucket_id);
             parts.push(SplitLog::open(io, dir, start, removed, compresses).await?);
         }
-        Ok(Self { io, moment, split, source, old_count, parts, removed, time_ns: 0 })
+        Ok(Self { io, snapshot, split, source, old_count, parts, removed, time_ns: 0 })
     }
 
     /// Copies the first `events` events of the old log, as `filter` changes them. Returns the ends of the new logs,
@@ -153,7 +153,8 @@ impl<'a> SplitWriter<'a> {
         progress: &mut Progress,
         on_report: OnReport<'_>,
     ) -> Result<Vec<CopyEnd>, BackupError> {
-        let mut segment = CopyEnd::empty(self.moment, self.source.end.position().bucket_id).segment;
+        let mut segment =
+            CopyEnd::empty(self.snapshot, self.source.end.position().bucket_id).segment;
         let mut reader = self.source.reader();
         while events > 0 {
             let frames = frames_after(&mut reader, LogPlace::end_of(&segment)).await?;
@@ -202,7 +203,7 @@ impl<'a> SplitWriter<'a> {
                 place.no_frame_error(format!("partition {partition} belongs to another bucket"))
             );
         }
-        if has_notes(frame, self.moment.partition_count.into()) {
+        if has_notes(frame, self.snapshot.partition_count.into()) {
             return self.add_notes(frame, place).await;
         }
         self.log_for(partition).push(frame.entry()).await

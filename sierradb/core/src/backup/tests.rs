@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::catalog::Catalog;
 use super::copy::{CopyEnd, LogWriter};
 use super::*;
-use crate::base::limits::BACKUP_MOMENTS;
+use crate::base::limits::BACKUP_SNAPSHOTS;
 use crate::segment::testing::TestSegment;
 use crate::{
     Database, DatabaseOptions, ExpectedVersion, NewEvent, OpenError, PartitionId, StreamId,
@@ -60,7 +60,7 @@ async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, B
 }
 
 /// Returns the snapshots of the backup, which must have no corruption.
-async fn intact_snapshots(io: &Io) -> Vec<Moment> {
+async fn intact_snapshots(io: &Io) -> Vec<Snapshot> {
     let found = inspect(io, Location::Directory(Path::new("/mirror")), &mut |_| {}).await.unwrap();
     assert_eq!(found.corrupt, []);
     found.good
@@ -101,7 +101,7 @@ async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, Back
 }
 
 /// Creates a database of 20 events, and a backup with snapshots after 8 and 20 events.
-async fn backed_up_database(host: &SimHost) -> (Io, Database, [Moment; 2]) {
+async fn backed_up_database(host: &SimHost) -> (Io, Database, [Snapshot; 2]) {
     let io = host.boot();
     let database = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
     append(&database, 0..8).await;
@@ -110,19 +110,19 @@ async fn backed_up_database(host: &SimHost) -> (Io, Database, [Moment; 2]) {
     append(&database, 8..20).await;
     let second = run_into(&io, &database, "/mirror").await.unwrap();
     assert_eq!((first.added.events, second.added.events), (8, 12));
-    (io, database, [first.moment, second.moment])
+    (io, database, [first.snapshot, second.snapshot])
 }
 
 #[test]
 fn every_snapshot_of_a_backup_can_be_restored() {
     run(1, |host| async move {
-        let (io, database, moments) = backed_up_database(&host).await;
-        assert_eq!(intact_snapshots(&io).await, moments);
+        let (io, database, snapshots) = backed_up_database(&host).await;
+        assert_eq!(intact_snapshots(&io).await, snapshots);
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
-        assert_eq!(restored(&io, "/old", Some(moments[1].time_ms - 1)).await.unwrap(), 8);
+        assert_eq!(restored(&io, "/old", Some(snapshots[1].time_ms - 1)).await.unwrap(), 8);
         let fork = Fork { parent: database.identity(), next_sequences: vec![8, 0] };
         assert_eq!(Fork::load(&io, Path::new("/old")).await, Some(fork));
-        let early = restored(&io, "/older", Some(moments[0].time_ms - 1)).await;
+        let early = restored(&io, "/older", Some(snapshots[0].time_ms - 1)).await;
         assert!(matches!(early, Err(BackupError::TooEarly { .. })), "{early:?}");
     });
 }
@@ -162,7 +162,7 @@ fn backup_and_restore_never_overwrite_unrelated_data() {
         let opened = Database::open_with(io.clone(), Path::new("/mirror"), options()).await;
         assert!(matches!(opened, Err(OpenError::Backup { .. })), "{opened:?}");
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
-        host.put_file("/mirror/manifest", b"as an older version would mend it");
+        host.put_file("/mirror/manifest", b"as an older version would repair it");
         let outcome = run_into(&io, &database, "/mirror").await;
         assert!(matches!(outcome, Err(BackupError::NotEmpty { .. })));
     });
@@ -250,7 +250,7 @@ fn without_directory_sync_backups_work_but_databases_refuse_to_open() {
 #[test]
 fn old_snapshots_are_thinned_out_but_the_first_is_kept() {
     const HOUR_MS: u64 = 3_600_000;
-    let at = |hours: u64| Moment {
+    let at = |hours: u64| Snapshot {
         database: Uuid::nil(),
         partition_count: 1,
         segment_size_bytes: 1 << 20,
@@ -260,8 +260,8 @@ fn old_snapshots_are_thinned_out_but_the_first_is_kept() {
     };
     let mut catalog = Catalog::new(&at(0));
     (1..=2_000).for_each(|hours| catalog.add_snapshot(&at(hours)));
-    let hours: Vec<u64> = catalog.snapshots().map(|moment| moment.time_ms / HOUR_MS).collect();
-    assert_eq!((hours.len(), hours[0]), (BACKUP_MOMENTS, 1));
+    let hours: Vec<u64> = catalog.snapshots().map(|snapshot| snapshot.time_ms / HOUR_MS).collect();
+    assert_eq!((hours.len(), hours[0]), (BACKUP_SNAPSHOTS, 1));
     assert!(hours.ends_with(&(1_977..=2_000).collect::<Vec<_>>()), "{hours:?}");
     assert!(
         hours.windows(2).all(|pair| (pair[1] - pair[0] - 1) * 10 <= 2_000 - pair[0]),

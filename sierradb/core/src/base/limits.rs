@@ -516,7 +516,7 @@ pub(crate) const PRUNE_SHARE_PERCENT: u64 = 10;
 pub(crate) const PRUNE_FIRST_SEGMENTS: u64 = 16;
 
 /// The maximum number of snapshots in a backup. Beyond that, older ones are thinned out.
-pub const BACKUP_MOMENTS: usize = 256;
+pub const BACKUP_SNAPSHOTS: usize = 256;
 
 /// The maximum number of bytes read from a backup's catalog or a restored directory's `history` file.
 pub const MAX_CATALOG_BYTES: usize = 8 << 20;

@@ -301,8 +301,8 @@ pub(crate) async fn rebuild_index(
     build_index(io, request, segment.index.footer().format).await?;
     let path = dir.join(SegmentFile::Index.name(number));
     let index = SealedIndex::open(io, &path, None, cache.clone()).await?;
-    let mended = Arc::new(SealedSegment { file, index });
-    bucket.segment_set.update_sealed(|sealed| sealed.replace(&mended));
+    let repaired = Arc::new(SealedSegment { file, index });
+    bucket.segment_set.update_sealed(|sealed| sealed.replace(&repaired));
     bucket.segment_set.sources_changed.notify_waiters();
     io.mark(site!("index.rebuilt_while_serving"));
     Ok(())

@@ -290,9 +290,9 @@ impl TrackedBucket {
             SealStatus::Healthy => 1,
         };
         record_corruption(&self.open.bucket, segment, error);
-        let is_mended =
+        let is_repaired =
             error.is_corruption() && self.open.bucket.segment_set.corruptions.has_repairer();
-        let may_pass = error.is_transient() || is_mended;
+        let may_pass = error.is_transient() || is_repaired;
         if !may_pass || (attempts >= SEAL_ATTEMPTS && !error.is_out_of_resources()) {
             io.mark(site!("segment.seal_hopeless"));
             tracing::error!(bucket, segment, attempts, %error, "failed to seal a segment; the bucket refuses appends but serves reads. Check the disk, run `sierradb verify` on \

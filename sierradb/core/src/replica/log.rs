@@ -29,7 +29,7 @@ pub struct Order {
     /// Whether these entries complete the restoration of a corrupt log. Until then, a restart still treats the log as
     /// corrupt.
     pub ends_repair: bool,
-    /// An increasing number that identifies this write request in [`ReplicaLog::stored`].
+    /// An increasing number that identifies this write request in [`ReplicaLog::submitd`].
     pub ticket: u64,
     /// A new term, and the replica voted for in it (0 for none).
     pub vote: Option<(u64, u64)>,
@@ -42,7 +42,7 @@ pub struct Order {
 /// The log of one bucket, used by a single owner.
 ///
 /// Write requests (`Order`) are executed in sequence, and all queued requests share one sync. No part of a request is
-/// durable until [`ReplicaLog::stored`] reports it, or visible until [`ReplicaLog::commit`].
+/// durable until [`ReplicaLog::submitd`] reports it, or visible until [`ReplicaLog::commit`].
 #[derive(Debug, Clone)]
 pub struct ReplicaLog {
     pub(crate) shared: Arc<SharedLog>,
@@ -153,12 +153,12 @@ impl ReplicaLog {
     }
 
     /// Records that other nodes now replicate this log, so corruption can be repaired from their copies.
-    pub fn expect_mender(&self) {
+    pub fn register_repairer(&self) {
         self.shared.bucket.segment_set.corruptions.register_repairer();
     }
 
     /// Queues a write request for the writer task.
-    pub fn store(&self, mut order: Order) {
+    pub fn submit(&self, mut order: Order) {
         let packed = PackedEntries::new(std::mem::take(&mut order.entries));
         self.shared.lock().orders.push_back((order, packed));
         self.shared.queued.notify_one();

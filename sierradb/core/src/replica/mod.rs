@@ -45,7 +45,7 @@ pub use fingerprint::Fingerprint;
 pub use hole_proof::EntrySource;
 pub use log::{Order, ReplicaLog};
 pub use members::Members;
-pub use repair::{MendError, Mender};
+pub use repair::{MendError, SegmentRepair};
 pub use salvage::EntryPlace;
 pub use start::{LogStart, Standing};
 pub(crate) use writer::ReplicaWriter;

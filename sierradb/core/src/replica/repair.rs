@@ -27,7 +27,7 @@ use crate::segment::tolerant_read::{OnUnreadable, PAGE_BYTES};
 /// Repairs one segment from other nodes' copies. It scans the segment, and asks the caller for a replacement of each
 /// unreadable committed entry.
 #[derive(Debug)]
-pub struct Mender {
+pub struct SegmentRepair {
     log: ReplicaLog,
     file: Arc<DataFile>,
     /// The position up to which the segment is intact on disk.
@@ -61,17 +61,17 @@ pub enum MendError {
 impl ReplicaLog {
     /// Waits until a corrupt committed entry is found, for example by a read, and starts repairing its segment.
     /// Cancel-safe.
-    pub async fn damaged(&self) -> Mender {
+    pub async fn damaged(&self) -> SegmentRepair {
         let segment_set = &self.shared.bucket.segment_set;
         loop {
             let number = segment_set.corruptions.next_to_repair().await;
             if let Some(header) = self.derive_header(number).await
-                && let Some(mender) = self.mender_with(header)
+                && let Some(segment_repair) = self.mender_with(header)
             {
-                return Mender { is_header_unchecked: true, ..mender };
+                return SegmentRepair { is_header_unchecked: true, ..segment_repair };
             }
-            if let Some(mender) = self.mender(number).await {
-                return mender;
+            if let Some(segment_repair) = self.segment_repair(number).await {
+                return segment_repair;
             }
         }
     }
@@ -122,17 +122,17 @@ impl ReplicaLog {
     }
 
     /// Starts repairing a segment. Returns `None` if the log has no such segment, or its header cannot be read.
-    pub async fn mender(&self, segment: u64) -> Option<Mender> {
+    pub async fn segment_repair(&self, segment: u64) -> Option<SegmentRepair> {
         let (file, _) = self.segment_file(segment)?;
         let header = read_header_of(file.raw.as_ref(), segment).await.ok()?;
         self.mender_with(header)
     }
 
-    fn mender_with(&self, header: SegmentHeader) -> Option<Mender> {
+    fn mender_with(&self, header: SegmentHeader) -> Option<SegmentRepair> {
         let (file, end) = self.segment_file(header.number)?;
         let segment = ActiveSegment::new(header);
         let (log, pending) = (self.clone(), Vec::new());
-        Some(Mender {
+        Some(SegmentRepair {
             log,
             file,
             intact: segment,
@@ -146,7 +146,7 @@ impl ReplicaLog {
     }
 }
 
-impl Mender {
+impl SegmentRepair {
     /// Returns the number of the segment being repaired.
     pub fn segment(&self) -> u64 {
         self.file.number
@@ -345,7 +345,7 @@ impl Mender {
             "repaired a corrupt entry from another node; no events were lost, but this disk may be failing"
         );
         self.intact = self.segment;
-        io.mark(site!("log.mended"));
+        io.mark(site!("log.repaired"));
         Ok(())
     }
 

@@ -68,7 +68,7 @@ fn planned(io: &Io, database: &Database, log: &ReplicaLog, numbers: &[u32]) -> V
 
 async fn store(log: &ReplicaLog, order: Order) {
     let ticket = order.ticket;
-    log.store(order);
+    log.submit(order);
     assert_eq!(log.stored(ticket - 1).await, Ok(ticket));
 }
 
@@ -350,7 +350,7 @@ fn writer_waiting_for_disk_space_does_not_delay_shutdown() {
         store(&log, Order { ticket: 1, entries: entries[..2].to_vec(), ..Order::default() }).await;
         log.commit(3);
         host.inject(Fault::Fill { free_bytes: 0 });
-        log.store(Order { ticket: 2, entries: entries[2..].to_vec(), ..Order::default() });
+        log.submit(Order { ticket: 2, entries: entries[2..].to_vec(), ..Order::default() });
         io.sleep(Duration::from_millis(2_500)).await;
         assert!(host.mark_hits("replica.waits_for_space") > 1, "it waits");
         let begun = host.sim_time();
@@ -392,24 +392,24 @@ fn repair_restores_corrupt_entries_and_rejects_wrong_copies() {
         assert_eq!(log.take_start().unwrap().standing, Standing::Sound);
         log.commit(21);
         assert!(database.read_partition(PartitionId::new(0), ReadRange::from(1, 1)).await.is_err());
-        let mut mender = log.damaged().await;
+        let mut segment_repair = log.damaged().await;
         for (index, entry) in [(3, &entries[1]), (5, &entries[3])] {
-            assert_eq!(mender.next().await.unwrap(), Some(index));
+            assert_eq!(segment_repair.next().await.unwrap(), Some(index));
             let frame = entries[6].frame().clone();
             let other = ReplicaEntry::from_checked_frame((index, 2), frame);
             for other in [&entries[5], &other] {
-                assert!(matches!(mender.write(other).await, Err(MendError::Misfit { .. })));
+                assert!(matches!(segment_repair.write(other).await, Err(MendError::Misfit { .. })));
             }
             // A wrong, shorter entry may be accepted at first, but the entries after it then do not fit.
-            let mut taken = mender.write(&ReplicaEntry::no_op(index, 2)).await;
+            let mut taken = segment_repair.write(&ReplicaEntry::no_op(index, 2)).await;
             while taken.is_ok() {
-                let next = usize::try_from(mender.next().await.unwrap().unwrap()).unwrap();
-                taken = mender.write(&entries[next - 2]).await;
+                let next = usize::try_from(segment_repair.next().await.unwrap().unwrap()).unwrap();
+                taken = segment_repair.write(&entries[next - 2]).await;
             }
-            assert_eq!(mender.next().await.unwrap(), Some(index));
-            mender.write(entry).await.unwrap();
+            assert_eq!(segment_repair.next().await.unwrap(), Some(index));
+            segment_repair.write(entry).await.unwrap();
         }
-        assert_eq!(mender.next().await.unwrap(), None);
+        assert_eq!(segment_repair.next().await.unwrap(), None);
         assert!(host.durable_image(&path).unwrap() == whole);
         assert_eq!(visible(&database).await.len(), 20);
         assert_eq!(database.stats().buckets[0].damaged, []);
@@ -434,9 +434,9 @@ fn repair_drops_corrupt_cached_blocks_even_if_the_file_is_intact() {
         let (database, log) = open(&host.boot(), 1).await;
         log.commit(21);
         assert!(database.read_partition(PartitionId::new(0), ReadRange::from(1, 1)).await.is_err());
-        let mut mender = log.damaged().await;
+        let mut segment_repair = log.damaged().await;
         assert!(host.flip_bit(&path, offset, 3));
-        assert_eq!(mender.next().await.unwrap(), None);
+        assert_eq!(segment_repair.next().await.unwrap(), None);
         assert_eq!(visible(&database).await.len(), 20);
     });
 }
@@ -525,12 +525,12 @@ async fn repair_until_power_loss(host: SimHost, operation: u64) {
         if database.read_partition(PartitionId::new(0), ReadRange::from(1, 1)).await.is_ok() {
             break; // the repair was durable before the power failed
         }
-        let mut mender = log.damaged().await;
-        assert_eq!(mender.next().await.unwrap(), Some(3));
+        let mut segment_repair = log.damaged().await;
+        assert_eq!(segment_repair.next().await.unwrap(), Some(3));
         if !is_last {
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
         }
-        host.until_crash(async { mender.write(&entries[1]).await.unwrap() }).await;
+        host.until_crash(async { segment_repair.write(&entries[1]).await.unwrap() }).await;
         host.power_loss();
     }
     assert!(host.durable_image(&path).unwrap() == whole, "power lost at operation {operation}");
@@ -569,9 +569,9 @@ fn term_boundaries_are_recovered_despite_corrupt_entries() {
         let start = log.take_start().unwrap();
         assert_eq!((start.standing.clone(), start.terms.len()), (Standing::Sound, 0));
         assert!(log.terms(&start).await.is_err());
-        let mut mender = log.damaged().await;
-        assert_eq!(mender.next().await.unwrap(), Some(3));
-        mender.write(&later[1]).await.unwrap();
+        let mut segment_repair = log.damaged().await;
+        assert_eq!(segment_repair.next().await.unwrap(), Some(3));
+        segment_repair.write(&later[1]).await.unwrap();
         assert_eq!(log.terms(&start).await.unwrap(), [(1, 1), (2, 2), (4, 5)]);
     });
 }
@@ -597,9 +597,9 @@ fn term_boundaries_are_found_again_if_the_last_segment_has_only_uncommitted_entr
         let start = log.take_start().unwrap();
         assert_eq!((log.segments(), log.write_position().header().number), (vec![1], 2));
         assert!(log.terms(&start).await.is_err());
-        let mut mender = log.damaged().await;
-        assert_eq!(mender.next().await.unwrap(), Some(3));
-        mender.write(&entries[1]).await.unwrap();
+        let mut segment_repair = log.damaged().await;
+        assert_eq!(segment_repair.next().await.unwrap(), Some(3));
+        segment_repair.write(&entries[1]).await.unwrap();
         assert_eq!(log.terms(&start).await.unwrap(), [(1, 1), (2, 2), (4, 5), (9, 7)]);
     });
 }

@@ -739,7 +739,7 @@ impl Database {
 
     /// Whether this node has caught up with a partition, so that every event that [`watch`](Self::watch) announces can be
     /// read locally.
-    pub fn is_level(&self, partition: PartitionId) -> bool {
+    pub fn is_caught_up(&self, partition: PartitionId) -> bool {
         self.store.feed.watermark(partition) >= self.store.feed.known_watermark(partition)
     }
 }

@@ -86,7 +86,7 @@ async fn fill(host: &SimHost) -> Vec<ReplicaEntry> {
     }
     let mut entries = log.take_planned(2);
     entries.push(ReplicaEntry::change(2, &changed(), &[]));
-    log.store(Order {
+    log.submit(Order {
         ticket: 1,
         vote: Some((2, 1)),
         entries: entries.clone(),
@@ -303,7 +303,7 @@ fn garbage_in_an_empty_segment_starts_no_search_for_copies() {
 fn a_membership_change_that_an_earlier_release_reverted_is_saved_again() {
     run(1, |host| async move {
         let (database, log) = open(&host.boot()).await;
-        log.store(Order { ticket: 1, vote: Some((2, 1)), ..Order::default() });
+        log.submit(Order { ticket: 1, vote: Some((2, 1)), ..Order::default() });
         log.stored(0).await.unwrap();
         database.close().await;
         host.power_loss();

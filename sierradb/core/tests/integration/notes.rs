@@ -129,7 +129,7 @@ fn backup_and_restore_preserve_internal_log_records_and_required_features() {
             )
             .await;
             let catalog = text_of(&host, "/mirror/backup");
-            (run.unwrap().moment, catalog.lines().next().unwrap().to_owned())
+            (run.unwrap().snapshot, catalog.lines().next().unwrap().to_owned())
         };
         append(&db, 0..8).await;
         let (before, format) = take_snapshot().await;

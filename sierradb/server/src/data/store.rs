@@ -384,7 +384,7 @@ impl Store {
     /// of. Call this before the local read, not after it.
     fn is_caught_up(&self, partition: PartitionId) -> bool {
         self.node.as_ref().is_none_or(|node| {
-            self.database.is_level(partition) && node.has_applied_removals(partition)
+            self.database.is_caught_up(partition) && node.has_applied_removals(partition)
         })
     }
 

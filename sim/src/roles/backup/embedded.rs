@@ -86,7 +86,7 @@ impl Operator<'_> {
                 ours != theirs
                     && now.intact_catalog().is_some()
                     && done.added.events == 0
-                    && catalog.snapshots.last().is_some_and(|it| it.events == done.moment.events)
+                    && catalog.snapshots.last().is_some_and(|it| it.events == done.snapshot.events)
             }
             (Err(BackupError::Damaged { .. }), Ok(false)) => {
                 let path = mirror.segment_path(file);

@@ -33,13 +33,13 @@ impl Bucket {
         let wish: Vec<NodeId> = wish.iter().copied().map(NodeId).collect();
         let reachable: Vec<NodeId> =
             wish.iter().copied().filter(|it| !self.down.contains(&it.0)).collect();
-        let is_level = |id: &u64| !self.lost.contains(id) && !self.slow.contains(id);
+        let is_caught_up = |id: &u64| !self.lost.contains(id) && !self.slow.contains(id);
         let situation = MovePlanner {
             members: &self.members,
             own: self.leader,
             target: &wish,
             voter_count,
-            caught_up: self.members.replicas().filter(is_level).collect(),
+            caught_up: self.members.replicas().filter(is_caught_up).collect(),
             lost: self.lost.clone(),
             reachable: &reachable,
             zones: self.zones.as_ref(),

@@ -87,9 +87,9 @@ impl SplitWriter<'_> {
 
     pub(super) async fn write_progress(&mut self) -> Result<(), BackupError> {
         let shape = SplitShape {
-            partitions: (self.moment.partition_count / self.old_count).into(),
+            partitions: (self.snapshot.partition_count / self.old_count).into(),
             parts: self.parts.len(),
-            max_transaction_bytes: self.moment.max_transaction_bytes,
+            max_transaction_bytes: self.snapshot.max_transaction_bytes,
         };
         let payloads = self.split.groups.finish(shape).map_err(|cause| {
             self.unsupported_error(&format!(

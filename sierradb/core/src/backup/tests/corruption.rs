@@ -132,10 +132,10 @@ fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
 #[test]
 fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
     run(4, |host| async move {
-        let (io, database, moments) = backed_up_database(&host).await;
+        let (io, database, snapshots) = backed_up_database(&host).await;
         host.flip_bit("/mirror/backup", 30, 1);
         let found = inspected(&io).await;
-        assert_eq!(found.good, moments);
+        assert_eq!(found.good, snapshots);
         assert_eq!(found.corrupt[0].path, Path::new("/mirror/backup"));
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         let (_, reports) = back_up_with_reports(&io, &database).await;
@@ -146,12 +146,12 @@ fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
 
 /// Restores `moment` with `accept_holes`, and checks that the result passes verification and accepts appends. Returns
 /// the sequences of the placeholder events, and the total number of restored events.
-async fn restored_with_holes(io: &Io, moment: &Moment) -> Result<(Vec<u64>, u64), BackupError> {
+async fn restored_with_holes(io: &Io, snapshot: &Snapshot) -> Result<(Vec<u64>, u64), BackupError> {
     let dir = Path::new("/new");
-    let refused = restored(io, "/new", Some(moment.time_ms)).await;
+    let refused = restored(io, "/new", Some(snapshot.time_ms)).await;
     assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
     let how = RestoreOptions {
-        until_ms: Some(moment.time_ms),
+        until_ms: Some(snapshot.time_ms),
         accept_holes: true,
         ..RestoreOptions::default()
     };
@@ -164,7 +164,7 @@ async fn restored_with_holes(io: &Io, moment: &Moment) -> Result<(Vec<u64>, u64)
     let read = database.read_partition(PartitionId::new(0), ReadRange::from(0, 100)).await;
     let events = read.unwrap().events;
     let count = u64::try_from(events.len()).unwrap();
-    assert_eq!(count + done.missing_events, moment.event_count());
+    assert_eq!(count + done.missing_events, snapshot.event_count());
     assert_eq!(Fork::load(io, dir).await.unwrap().next_sequences, [count, 0]);
     let (lost, kept): (Vec<_>, Vec<_>) =
         events.iter().partition(|it| it.event_name == LOST_EVENT_NAME);
@@ -250,7 +250,7 @@ fn unapplied_erasures_do_not_fail_the_restore_of_a_log_that_has_lost_all_frames(
             let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
             let database = database.unwrap();
             append(&database, 0..2).await;
-            let older = run_into(&io, &database, "/mirror").await.unwrap().moment;
+            let older = run_into(&io, &database, "/mirror").await.unwrap().snapshot;
             io.sleep(std::time::Duration::from_secs(1)).await;
             append(&database, 2..8).await;
             database.require_features(Feature::Redaction.into()).await.unwrap();

@@ -53,7 +53,7 @@ fn every_position_between_two_snapshots_can_be_restored() {
         for position in positions(&database).await {
             let dir = format!("/at{}", position.sequence);
             let restored = restored_at(&io, &dir, RestorePoint::Position(position)).await.unwrap();
-            assert_eq!(restored.moment.events, [position.sequence + 1, 0]);
+            assert_eq!(restored.snapshot.events, [position.sequence + 1, 0]);
             assert!(!restored.may_miss_events);
             assert_eq!(restored.last_event, Some(position));
         }
@@ -75,7 +75,7 @@ fn no_database_opens_in_the_target_of_a_restore_that_was_interrupted_in_its_sear
         }
         let opened = Database::open_with(io.clone(), target, super::options()).await;
         assert!(matches!(opened, Err(OpenError::Restoring { .. })));
-        assert_eq!(restored_at(&io, "/new/data", at).await.unwrap().moment.events, [20, 0]);
+        assert_eq!(restored_at(&io, "/new/data", at).await.unwrap().snapshot.events, [20, 0]);
     });
 }
 
@@ -107,7 +107,7 @@ fn a_moment_that_the_backup_lacks_is_refused_with_the_range_and_creates_nothing(
             assert!(io.disk().list(Path::new("/new")).await.is_err());
         }
         let last = restored_at(&io, "/last", RestorePoint::TimeMs(expected.last_ms)).await.unwrap();
-        assert_eq!(last.moment.events, [20, 0]);
+        assert_eq!(last.snapshot.events, [20, 0]);
     });
 }
 
@@ -133,10 +133,10 @@ fn a_time_after_a_clock_was_ahead_is_refused_and_erasures_keep_their_real_time()
             let error = restored_at(&io, "/time", RestorePoint::TimeMs(time_ms)).await.unwrap_err();
             assert!(matches!(error, BackupError::Point { cause: PointError::ClockAhead, .. }));
             let earlier = restored_at(&io, "/earlier", RestorePoint::TimeMs(before.time_ms)).await;
-            assert_eq!(earlier.unwrap().moment.events, [20, 0]);
+            assert_eq!(earlier.unwrap().snapshot.events, [20, 0]);
             let last = RestorePoint::Position(positions(&database).await[24]);
             let restored = restored_at(&io, "/position", last).await.unwrap();
-            assert_eq!(restored.moment.events, [25, 0]);
+            assert_eq!(restored.snapshot.events, [25, 0]);
             assert!((time_ms..=io.clock().wall().0).contains(&restored.erasures_until_ms));
         });
     }
@@ -151,6 +151,6 @@ fn pruning_keeps_the_newest_snapshot_before_the_kept_time() {
         let location = Location::Directory(Path::new(MIRROR));
         let third = back_up_to(&io, &mut database, location, options, &mut |_| {}).await.unwrap();
         let kept = intact_snapshots(&io).await;
-        assert_eq!(kept, [second, third.moment]);
+        assert_eq!(kept, [second, third.snapshot]);
     });
 }

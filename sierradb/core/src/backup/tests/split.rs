@@ -117,7 +117,7 @@ fn each_snapshot_has_the_same_events_and_removals_as_after_a_plain_restore() {
     run(1, |host| async move {
         let io = host.boot();
         let database = filled(&io, 8).await;
-        let first_ms = run_into(&io, &database, "/mirror").await.unwrap().moment.time_ms;
+        let first_ms = run_into(&io, &database, "/mirror").await.unwrap().snapshot.time_ms;
         io.sleep(std::time::Duration::from_secs(1)).await;
         for content in [
             Removal::Erase(targets(6, 6..8)).encode(),
@@ -171,7 +171,7 @@ fn impossible_counts_unknown_notes_and_corruption_are_refused() {
 
 #[test]
 fn a_count_that_leaves_no_room_for_hidden_partitions_is_refused() {
-    let moment = Moment {
+    let snapshot = Snapshot {
         database: Uuid::nil(),
         partition_count: 65_520,
         segment_size_bytes: 1 << 20,
@@ -180,7 +180,7 @@ fn a_count_that_leaves_no_room_for_hidden_partitions_is_refused() {
         events: vec![0; 4],
     };
     let checked = crate::backup::split::Split { bucket_count: 16, groups: Box::new(NoGroups) }
-        .check(&moment, RestoreOptions::default());
+        .check(&snapshot, RestoreOptions::default());
     assert!(checked.unwrap_err().to_string().contains("only these counts: 4, 8, 12."));
 }
 
@@ -230,7 +230,7 @@ fn only_the_same_count_and_snapshot_finish_a_committed_split() {
     run(5, |host| async move {
         let (io, newest) = (host.boot(), RestoreOptions::default());
         let database = filled(&io, 1).await;
-        let until_ms = Some(run_into(&io, &database, "/mirror").await.unwrap().moment.time_ms);
+        let until_ms = Some(run_into(&io, &database, "/mirror").await.unwrap().snapshot.time_ms);
         io.sleep(std::time::Duration::from_secs(1)).await;
         remove(&io, &database, Removal::Trim(targets(2, 0..1)).encode()).await;
         run_into(&io, &database, "/mirror").await.unwrap();

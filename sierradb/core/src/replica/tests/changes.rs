@@ -94,7 +94,7 @@ fn add_replica_reuses_the_existing_log_unless_the_replica_was_removed() {
         let log = database.add_replica(0, id + (1 << 32), with_learner(9)).await.unwrap();
         let start = log.take_start().map(|it| (it.last, it.standing));
         assert_eq!(start, Some(((1, 1), Standing::Sound)));
-        assert!(!database.is_level(partition), "followers know that there is more");
+        assert!(!database.is_caught_up(partition), "followers know that there is more");
         assert_eq!(members_after_crash(&host).await, with_learner(9));
     });
 }

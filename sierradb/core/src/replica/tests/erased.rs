@@ -44,9 +44,9 @@ fn repair_from_an_unredacted_copy_does_not_restore_erased_content() {
             let whole = host.durable_image(&path).unwrap();
             assert!(host.flip_bit(&path, 4096 + 100, 3));
             assert!(log.fetch(2, 9, u64::MAX).await.is_err());
-            let mut mender = log.damaged().await;
-            while let Some(index) = mender.next().await.unwrap() {
-                mender.write(&entries[usize::try_from(index).unwrap() - 2]).await.unwrap();
+            let mut segment_repair = log.damaged().await;
+            while let Some(index) = segment_repair.next().await.unwrap() {
+                segment_repair.write(&entries[usize::try_from(index).unwrap() - 2]).await.unwrap();
             }
             assert!(log.entry_at(1, 4096).await.unwrap() == redacted[0]);
             io.sleep(Duration::from_secs(5)).await;

@@ -19,7 +19,7 @@ async fn restart_after_failed_sync(host: SimHost, cut_from: u64, syncs: u64) -> 
     let target = Target::Suffix(".seg".to_owned());
     host.inject(Fault::On { op: DiskOp::Sync, target, after: syncs, fault: OpFault::Eio });
     let entries = vec![ReplicaEntry::no_op(cut_from, 3)];
-    log.store(Order { ticket: 2, cut_from: Some(cut_from), entries, ..Order::default() });
+    log.submit(Order { ticket: 2, cut_from: Some(cut_from), entries, ..Order::default() });
     log.stored(1).await.unwrap_err();
     host.kill();
     let (_database, log) = open(&host.boot(), 1).await;

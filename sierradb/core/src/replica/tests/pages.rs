@@ -38,10 +38,10 @@ fn entries_on_any_unreadable_page_are_repaired() {
                 let read = database.read_partition(PartitionId::new(0), ReadRange::from(0, 100));
                 let is_met = read.await.is_err() || !database.stats().buckets[0].damaged.is_empty();
                 assert!(is_met, "page {page}");
-                let mut mender = log.damaged().await;
-                while let Some(index) = mender.next().await.unwrap() {
+                let mut segment_repair = log.damaged().await;
+                while let Some(index) = segment_repair.next().await.unwrap() {
                     let at = usize::try_from(index - entries[0].index).unwrap();
-                    let written = mender.write(&entries[at]).await;
+                    let written = segment_repair.write(&entries[at]).await;
                     assert!(written.is_ok(), "page {page} of {used} bytes: {written:?}");
                 }
                 io.sleep(Duration::from_secs(1)).await;

@@ -15,13 +15,13 @@ fn full_replica_uses_its_reserve_only_for_entries_that_the_leader_has_granted() 
 
         // This node knows that a majority is full, but the leader may still be accepting appends.
         log.set_quorum_refusal(Some(AppendError::DiskFull { free_bytes: 1, needed_bytes: 2 }));
-        log.store(Order { ticket: 1, entries, ..Order::default() });
+        log.submit(Order { ticket: 1, entries, ..Order::default() });
         assert_eq!(stored(1).await, None);
 
         log.grant_reserve(31);
         assert_eq!(stored(1).await, Some(Ok(1)));
         log.commit(31);
-        log.store(Order { ticket: 2, entries: later, ..Order::default() });
+        log.submit(Order { ticket: 2, entries: later, ..Order::default() });
         assert_eq!(stored(2).await, None);
         log.grant_reserve(61);
         assert_eq!(stored(2).await, Some(Ok(2)));

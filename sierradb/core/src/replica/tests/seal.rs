@@ -32,11 +32,11 @@ fn segment_index_is_complete_after_an_entry_is_repaired_during_sealing() {
         host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault });
         log.commit(11);
 
-        let mut mender = log.damaged().await;
-        assert_eq!(mender.next().await.unwrap(), Some(3));
-        mender.write(&entries[1]).await.unwrap();
+        let mut segment_repair = log.damaged().await;
+        assert_eq!(segment_repair.next().await.unwrap(), Some(3));
+        segment_repair.write(&entries[1]).await.unwrap();
         assert_eq!(host.mark_hits("segment.sealed"), 0);
-        assert_eq!(mender.next().await.unwrap(), None);
+        assert_eq!(segment_repair.next().await.unwrap(), None);
         database.close().await;
         assert_eq!(host.mark_hits("segment.sealed_around_damage"), 1);
         let report = verify(&io, Path::new(DIR), VerifyOptions::default(), &mut |_| {}).await;
@@ -75,12 +75,15 @@ fn sealed_after(expected: &[u64], corruption: fn(&SimHost, String, u64)) {
             entries
         };
         let corrupt = io.timeout(Duration::from_secs(5), log.damaged());
-        let (mender, behind) = futures_util::future::join(corrupt, go_on).await;
-        let mut mender = mender.expect("the seal tells of it");
+        let (segment_repair, behind) = futures_util::future::join(corrupt, go_on).await;
+        let mut segment_repair = segment_repair.expect("the seal tells of it");
         assert!(log.takes_appends());
         let (all, mut written) = ([before, vec![lost], behind].concat(), Vec::new());
-        while let Some(index) = mender.next().await.unwrap() {
-            mender.write(all.iter().find(|entry| entry.index == index).unwrap()).await.unwrap();
+        while let Some(index) = segment_repair.next().await.unwrap() {
+            segment_repair
+                .write(all.iter().find(|entry| entry.index == index).unwrap())
+                .await
+                .unwrap();
             written.push(index);
         }
         assert_eq!(written, expected);

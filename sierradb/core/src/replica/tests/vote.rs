@@ -33,7 +33,7 @@ fn vote_recovered_after_a_failed_sync_is_stable_across_later_crashes() {
             let (database, log) = open(&host.boot(), 1).await;
             let (target, fault) = (Target::Suffix("state".to_owned()), OpFault::Eio);
             host.inject(Fault::On { op: DiskOp::Sync, target, after: seed % 2, fault });
-            log.store(Order { ticket: 1, vote: Some((2, 3)), ..Order::default() });
+            log.submit(Order { ticket: 1, vote: Some((2, 3)), ..Order::default() });
             assert!(log.stored(0).await.is_err());
             host.kill();
             drop((database, log));

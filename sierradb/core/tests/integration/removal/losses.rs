@@ -58,7 +58,7 @@ async fn back_up(world: &World) -> (u64, Vec<Report>) {
         BackupOptions::default(),
         on_report,
     );
-    let time_ms = done.await.unwrap().moment.time_ms;
+    let time_ms = done.await.unwrap().snapshot.time_ms;
     world.io.sleep(Duration::from_millis(2)).await;
     (time_ms, reports)
 }

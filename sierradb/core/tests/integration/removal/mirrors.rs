@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb::backup::{
-    BackupError, BackupOptions, Cut, Frames, Location, LogPlace, Moment, Origin, Pace, Report,
-    RestoreOptions, Restored, back_up_to, inspect, restore_from,
+    BackupError, BackupOptions, Cut, Frames, Location, LogPlace, Origin, Pace, Report,
+    RestoreOptions, Restored, Snapshot, back_up_to, inspect, restore_from,
 };
 use sierradb::removal::Removal;
 use sierradb::{Database, Feature};
@@ -20,7 +20,7 @@ const CATALOG: &str = "/mirror/backup";
 const FIRST: &str = "/mirror/buckets/00000/0000000001.seg";
 
 #[derive(Clone, Copy)]
-struct Snapshot {
+struct BackupRun {
     time_ms: u64,
     events: usize,
     /// The number of segments that the backup scanned in order to apply erasures.
@@ -30,12 +30,12 @@ struct Snapshot {
 /// A backup source that returns a fixed, older snapshot but serves frames from the current database.
 pub(super) struct ChangedOrigin {
     pub(super) db: Database,
-    pub(super) snapshot: Moment,
+    pub(super) snapshot: Snapshot,
 }
 
 impl Origin for ChangedOrigin {
     async fn cut(&mut self) -> Result<Cut, BackupError> {
-        Ok(Cut { moment: self.snapshot.clone(), closed: None })
+        Ok(Cut { snapshot: self.snapshot.clone(), closed: None })
     }
 
     async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
@@ -44,7 +44,7 @@ impl Origin for ChangedOrigin {
 }
 
 /// Returns the snapshots of the backup, which must have no corruption.
-pub(super) async fn intact_snapshots(io: &sierradb_io::Io) -> Vec<Moment> {
+pub(super) async fn intact_snapshots(io: &sierradb_io::Io) -> Vec<Snapshot> {
     let found = inspect(io, Location::Directory(Path::new(MIRROR)), &mut |_| {}).await.unwrap();
     assert_eq!(found.corrupt, []);
     found.good
@@ -65,7 +65,7 @@ async fn run_backup(world: &World, mut origin: impl Origin, pace: Pace) -> Vec<R
     reports
 }
 
-async fn back_up(world: &World) -> Snapshot {
+async fn back_up(world: &World) -> BackupRun {
     let (mut origin, mut searched) = (world.db.clone(), 0);
     let on_report = &mut |it| searched += usize::from(matches!(it, Report::Erasing { .. }));
     let done = back_up_to(
@@ -77,11 +77,11 @@ async fn back_up(world: &World) -> Snapshot {
     )
     .await;
     world.io.sleep(Duration::from_millis(2)).await;
-    Snapshot { time_ms: done.unwrap().moment.time_ms, events: world.events.len(), searched }
+    BackupRun { time_ms: done.unwrap().snapshot.time_ms, events: world.events.len(), searched }
 }
 
 /// Backs up three segments, and then erases a stream in the database.
-async fn erase_after_backup(world: &mut World) -> Snapshot {
+async fn erase_after_backup(world: &mut World) -> BackupRun {
     world.fill(60).await;
     let before = back_up(world).await;
     world.remove(Removal::Erase, |it| it.stream_id == stream(1).as_bytes()).await;
@@ -101,7 +101,7 @@ async fn check_mirror(world: &World) {
 
 /// Replaces the database with the restored `snapshot`, deletes all other files, and compares the restored database with
 /// the model.
-async fn restore(world: &mut World, snapshot: Snapshot, accept_holes: bool) -> Restored {
+async fn restore(world: &mut World, snapshot: BackupRun, accept_holes: bool) -> Restored {
     world.db.close().await;
     world.io.disk().rename(Path::new(DIR), Path::new("/old")).await.unwrap();
     let mut options = RestoreOptions::default();
@@ -438,8 +438,10 @@ fn backup_repair_does_not_upgrade_the_format_for_a_trim_made_after_the_snapshot(
         world.fill(3).await;
         back_up(&world).await;
         assert!(world.host.flip_bit(FIRST, 4100, 0));
-        let origin =
-            ChangedOrigin { db: world.db.clone(), snapshot: world.db.cut().await.unwrap().moment };
+        let origin = ChangedOrigin {
+            db: world.db.clone(),
+            snapshot: world.db.cut().await.unwrap().snapshot,
+        };
         world.remove(Removal::Trim, |_| true).await;
         run_backup(&world, origin, Pace::default()).await;
         assert_eq!(world.host.mark_hits("backup.segment_repaired"), 1);

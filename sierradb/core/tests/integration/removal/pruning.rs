@@ -227,7 +227,7 @@ fn a_snapshot_stays_until_it_is_older_than_the_limit() {
         back_up(&world, None).await;
         append_text(&mut world, 1).await;
         let taken_ms = intact_snapshots(&world.io).await[0].time_ms;
-        let mut snapshot = world.db.clone().cut().await.unwrap().moment;
+        let mut snapshot = world.db.clone().cut().await.unwrap().snapshot;
         snapshot.time_ms = taken_ms + 1_000;
         world.idle().await;
         let (mut origin, mut options) =

@@ -16,8 +16,8 @@ use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use sierradb::DatabaseOptions;
 use sierradb::backup::{
-    self, AccessNotes, BackupError, BackupOptions, Inspection, Moment, MoreBuckets, Pace,
-    PointError, Report, RestoreOptions, RestorePoint, RestoreRange, Restored,
+    self, AccessNotes, BackupError, BackupOptions, Inspection, MoreBuckets, Pace, PointError,
+    Report, RestoreOptions, RestorePoint, RestoreRange, Restored, Snapshot,
 };
 use sierradb::repair::{HoleLoss, LOST_EVENT_NAME, LostPartition};
 use sierradb_io::{Io, Shutdown};
@@ -176,7 +176,7 @@ async fn run_backup_until(
     match done {
         Ok(done) => {
             let (events, bytes) = (HumanCount(done.added.events), HumanBytes(done.added.bytes));
-            let (target, snapshot) = (args.target.display(), describe_snapshot(&done.moment));
+            let (target, snapshot) = (args.target.display(), describe_snapshot(&done.snapshot));
             let mut out = console.stdout();
             writeln!(out, "{target} holds the snapshot {snapshot}; {events} are new ({bytes})")?;
             Ok(0)
@@ -308,8 +308,8 @@ fn print_inspection(
 ) -> std::io::Result<u8> {
     let Inspection { good, trimmed_later, bad, corrupt, mark_error, range, .. } = inspection;
     let mut out = console.stdout();
-    for (moment, lacking) in good.iter().zip(trimmed_later) {
-        write!(out, "{}, good", describe_snapshot(moment))?;
+    for (snapshot, lacking) in good.iter().zip(trimmed_later) {
+        write!(out, "{}, good", describe_snapshot(snapshot))?;
         match *lacking {
             0 => writeln!(out)?,
             count => writeln!(out, " except for {count} events that were trimmed later")?,
@@ -350,7 +350,7 @@ fn print_restore_summary(
     args: &RestoreArgs,
     restored: &Restored,
 ) -> std::io::Result<()> {
-    let Restored { moment, holes, missing_events, key_rule, access, .. } = restored;
+    let Restored { snapshot, holes, missing_events, key_rule, access, .. } = restored;
     let mut out = console.stdout();
     let mut lost_events = *missing_events;
     for HoleLoss { bucket_id, segment, offset, cause, partitions, unknown_streams, .. } in holes {
@@ -359,7 +359,7 @@ fn print_restore_summary(
             "skipped corruption in bucket {bucket_id}, segment {segment}, offset {offset}: {cause}"
         )?;
         for lost in partitions {
-            if is_notes_partition(lost, moment.partition_count) {
+            if is_notes_partition(lost, snapshot.partition_count) {
                 writeln!(out, "{}", describe_lost_notes(lost))?;
                 continue;
             }
@@ -386,7 +386,7 @@ fn print_restore_summary(
         )?;
     }
     let what = if args.at.is_some() { "moment" } else { "snapshot" };
-    write!(out, "{} holds the {what} {}", args.dir.display(), describe_snapshot(moment))?;
+    write!(out, "{} holds the {what} {}", args.dir.display(), describe_snapshot(snapshot))?;
     match lost_events {
         0 => writeln!(out)?,
         lost => writeln!(out, ", of which {} are lost", HumanCount(lost))?,
@@ -416,7 +416,7 @@ fn print_restore_summary(
         )?;
     }
     let counts = |it: DatabaseOptions| (it.partition_count, it.bucket_count);
-    let (partitions, buckets) = counts(moment.sizes());
+    let (partitions, buckets) = counts(snapshot.sizes());
     let buckets = args.buckets.unwrap_or(buckets);
     if args.buckets.is_some() || (partitions, buckets) != counts(DatabaseOptions::default()) {
         writeln!(
@@ -485,8 +485,8 @@ fn report_error(
     Ok(if matches!(error, BackupError::Damaged { .. }) { EXIT_CORRUPT } else { EXIT_FAILED })
 }
 
-fn describe_snapshot(moment: &Moment) -> String {
-    format!("{}: {} events", format_time(moment.time_ms), HumanCount(moment.event_count()))
+fn describe_snapshot(snapshot: &Snapshot) -> String {
+    format!("{}: {} events", format_time(snapshot.time_ms), HumanCount(snapshot.event_count()))
 }
 
 fn describe_range(range: Option<RestoreRange>) -> String {

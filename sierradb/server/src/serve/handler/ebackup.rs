@@ -96,15 +96,18 @@ impl BudgetedRead for BackupRead {
     }
 }
 
-fn cut_reply(Cut { moment, closed, .. }: &Cut, backups: [(&'static str, Option<u64>); 2]) -> Reply {
+fn cut_reply(
+    Cut { snapshot, closed, .. }: &Cut,
+    backups: [(&'static str, Option<u64>); 2],
+) -> Reply {
     let number = |number: u64| Value::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let entries = [
-        ("database", Value::Bulk(moment.database.to_string().into())),
-        ("partition_count", number(moment.partition_count.into())),
-        ("segment_size_bytes", number(moment.segment_size_bytes)),
-        ("max_transaction_bytes", number(moment.max_transaction_bytes)),
-        ("time", number(moment.time_ms)),
-        ("events", Value::Array(moment.events.iter().copied().map(number).collect())),
+        ("database", Value::Bulk(snapshot.database.to_string().into())),
+        ("partition_count", number(snapshot.partition_count.into())),
+        ("segment_size_bytes", number(snapshot.segment_size_bytes)),
+        ("max_transaction_bytes", number(snapshot.max_transaction_bytes)),
+        ("time", number(snapshot.time_ms)),
+        ("events", Value::Array(snapshot.events.iter().copied().map(number).collect())),
     ];
     let closed = closed
         .iter()
@@ -118,7 +121,7 @@ fn cut_reply(Cut { moment, closed, .. }: &Cut, backups: [(&'static str, Option<u
 fn error_reply(error: BackupError) -> Reply {
     match error {
         BackupError::Read(error) => errors::read_refusal(error),
-        BackupError::NoMoment => Refusal::NoMoment,
+        BackupError::NoSnapshot => Refusal::NoSnapshot,
         BackupError::Origin(error) => match error.downcast_ref::<EnableError>() {
             Some(error) => errors::enable_refusal(Feature::Order, *error),
             None => Refusal::Read { cause: error.to_string() },

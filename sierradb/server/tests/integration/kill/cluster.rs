@@ -255,7 +255,7 @@ impl Campaign {
     }
 
     /// Waits until the nodes have repaired all known corruption from their peers, then verifies each data directory.
-    fn mend_all(&mut self) {
+    fn heal_all(&mut self) {
         for index in 0..NODES {
             let is_whole = |info: &Reply| match info {
                 Reply::Text(text) => !String::from_utf8_lossy(text).contains("damaged_0"),
@@ -330,7 +330,7 @@ fn campaign(rounds: usize) -> String {
             campaign.cluster.start_again(&[0]);
         }
     }
-    campaign.mend_all();
+    campaign.heal_all();
     campaign.lose_a_disk(old.path());
     let Campaign { cluster, writers, unknown: (stored, absent), slowest, flipped, .. } = campaign;
     cluster.nodes.into_iter().flatten().for_each(Process::kill);

@@ -323,7 +323,7 @@ impl MembershipRun {
             env.io.sleep(5 * POLL_INTERVAL).await;
             let end = watch.past(next.get()).await;
             let (is_here, range) =
-                (database.is_level(partition), ReadRange::from(next.get(), 1_000_000));
+                (database.is_caught_up(partition), ReadRange::from(next.get(), 1_000_000));
             let batch = match database.read_partition(partition, range).await {
                 Ok(batch) if is_here => batch,
                 _ => match node.read_partition(partition, range).await {

@@ -69,7 +69,7 @@ async fn follow_with_retries(
     options: BackupOptions,
     stop: &Shutdown,
     console: &dyn ToolOutput,
-    newest: &mut Option<backup::Moment>,
+    newest: &mut Option<backup::Snapshot>,
 ) -> Result<(), BackupError> {
     let mut meter = ProgressDisplay::new(io, console);
     let warn = meter.printer();
@@ -81,17 +81,17 @@ async fn follow_with_retries(
         let has_worked = newest.is_some();
         meter.restart();
         let on_report = &mut |report| match report {
-            Report::Snapshot(ref moment) => {
+            Report::Snapshot(ref snapshot) => {
                 console.on_report(&report);
                 has_snapshot = true;
                 if !std::mem::replace(&mut is_announced, true) {
                     meter.clear();
-                    let (target, snapshot) = (args.target.display(), describe_snapshot(moment));
+                    let (target, text) = (args.target.display(), describe_snapshot(snapshot));
                     // A closed stdout must not stop the backup.
-                    writeln!(console.stdout(), "{target} holds the snapshot {snapshot}; following")
+                    writeln!(console.stdout(), "{target} holds the snapshot {text}; following")
                         .unwrap_or_default();
                 }
-                *newest = Some(moment.clone());
+                *newest = Some(snapshot.clone());
             }
             // Routine work would fill the log.
             Report::Copying(_)

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use sierradb::backup::{BackupError, Closed, Cut, Frames, LogPlace, Moment, Origin};
+use sierradb::backup::{BackupError, Closed, Cut, Frames, LogPlace, Origin, Snapshot};
 use sierradb_io::{Io, Mono};
 use sierradb_net::{REPLY_TIMEOUT, RespClient, RespError, split_address};
 use sierradb_protocol::command::EBackup;
@@ -211,9 +211,9 @@ impl Origin for RemoteSource<'_> {
         decode_cut(&reply).map_err(|_| unexpected_reply())
     }
 
-    async fn record_backup(&mut self, moment: &Moment) {
+    async fn record_backup(&mut self, snapshot: &Snapshot) {
         let (database, time_ms, is_following) =
-            (moment.database, moment.time_ms, self.is_following);
+            (snapshot.database, snapshot.time_ms, self.is_following);
         // One attempt is enough for a continuous backup, and must not delay its next copy.
         let question = Command::EBackup(EBackup::Done { database, time_ms, is_following });
         let recorded = match self.is_following {
@@ -268,7 +268,7 @@ fn decode_cut(reply: &Value) -> Result<Cut, ReplyError> {
         (Ok(time), Ok(wall)) => Some(Closed { time_ns: time.number()?, wall_ms: wall.number()? }),
         _ => None,
     };
-    let moment = Moment {
+    let snapshot = Snapshot {
         database: fields.get("database")?.uuid()?,
         partition_count: fields.get("partition_count")?.number()?,
         segment_size_bytes: fields.get("segment_size_bytes")?.number()?,
@@ -281,7 +281,7 @@ fn decode_cut(reply: &Value) -> Result<Cut, ReplyError> {
             .map(Value::number)
             .collect::<Result<_, _>>()?,
     };
-    Ok(Cut { moment, closed })
+    Ok(Cut { snapshot, closed })
 }
 
 fn unexpected_reply() -> BackupError {
