@@ -74,6 +74,8 @@ pub(crate) fn command(root: &Path, name: &str, seconds: u64) -> Result<Vec<Strin
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -85,6 +87,6 @@ mod tests {
             if name == "b" { Ok(()) } else { Err(failure) }
         });
         assert_eq!(ran, names);
-        assert!(matches!(outcome, Err(Failure::Fuzz { names }) if names == "a, c"));
+        assert_matches!(outcome, Err(Failure::Fuzz { names }) if names == "a, c");
     }
 }

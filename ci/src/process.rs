@@ -72,13 +72,15 @@ fn signal_error(source: std::io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn graceful_stop_fails_unless_the_process_exits_with_code_0() {
         // `sleep` does not handle SIGTERM, so the signal ends it.
         let stop = |end| Process::spawn(Command::new("sleep").arg("60")).unwrap().stop(end);
-        assert!(matches!(stop(StopKind::Polite), Err(Failure::Shutdown { .. })));
+        assert_matches!(stop(StopKind::Polite), Err(Failure::Shutdown { .. }));
         stop(StopKind::Kill).unwrap();
     }
 }

@@ -362,6 +362,7 @@ impl LinkTable {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::SocketAddr;
 
     use super::*;
@@ -448,7 +449,7 @@ mod tests {
         while state.has_room(peer, Class::Bulk) {
             state.send(peer, Class::Bulk, frame.clone()).unwrap();
         }
-        assert!(matches!(state.send(peer, Class::Bulk, frame.clone()), Err(SendError::Full)));
+        assert_matches!(state.send(peer, Class::Bulk, frame.clone()), Err(SendError::Full));
         assert!(state.has_room(peer, Class::Raft), "the others are not held up");
         let mut taken = 0;
         while state.next_frame(peer, epoch).is_some() {

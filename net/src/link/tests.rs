@@ -1,5 +1,6 @@
 //! Tests the link contract on real sockets, for each transport.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -121,7 +122,7 @@ async fn linked_pair(io: &Io) -> (Links, Links, u16) {
     let port = addresses[1].port();
     caller.set_peers(&[(NodeId(1), format!("/ip4/127.0.0.1/tcp/{port}"))]);
     for links in [&callee, &caller] {
-        assert!(matches!(links.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(links.recv().await, LinkEvent::Up { .. });
     }
     (callee, caller, port)
 }
@@ -249,13 +250,13 @@ fn a_discovered_node_is_redialed_after_a_long_outage() {
         let found = tcp_links(io.clone(), test_address(1), options(1)).await;
         let finder =
             Links::start(io.clone(), options(2), Arc::new(DiscoverOnce { sockets, shown }));
-        assert!(matches!(finder.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(finder.recv().await, LinkEvent::Up { .. });
         drop(found);
-        assert!(matches!(finder.recv().await, LinkEvent::Down { .. }));
+        assert_matches!(finder.recv().await, LinkEvent::Down { .. });
         io.sleep(Duration::from_secs(60)).await;
         let _back = tcp_links(io.clone(), test_address(1), options(1)).await;
         let up = io.timeout(Duration::from_secs(10), finder.recv()).await;
-        assert!(matches!(up, Some(LinkEvent::Up { .. })), "{up:?}");
+        assert_matches!(up, Some(LinkEvent::Up { .. }));
     });
 }
 
@@ -267,7 +268,7 @@ fn a_node_on_loopback_dials_discovered_nodes_on_loopback() {
         let sockets = LinkPort::bind(io.clone(), ([127, 0, 0, 1], 9192).into()).await.unwrap();
         let _found = tcp_links(io.clone(), test_address(1), options(1)).await;
         let finder = Links::start(io, options(2), Arc::new(DiscoverOnce { sockets, shown }));
-        assert!(matches!(finder.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(finder.recv().await, LinkEvent::Up { .. });
         assert_eq!(finder.address_of(NodeId(1)).unwrap(), "/ip4/127.0.0.1/tcp/9191");
     });
 }
@@ -316,8 +317,8 @@ fn a_duplicate_node_id_is_refused_until_the_first_process_exits() {
         assert_eq!(frames_until_down(&copy).await, ["taken"]);
         assert_eq!(io.timeout(Duration::from_secs(20), judge.recv()).await, None, "the link stays");
         drop(original);
-        assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
-        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(judge.recv().await, LinkEvent::Down { .. });
+        assert_matches!(judge.recv().await, LinkEvent::Up { .. });
         assert_eq!(judge.address_of(peer), Some(super::multiaddr(test_address(3))));
     });
 }
@@ -337,8 +338,8 @@ fn restarted_node_is_not_reported_as_a_duplicate_while_its_old_connection_has_da
         let successor = process_of_node_2(&io, 3).await;
         assert!(frames_until_down(&successor).await.is_empty());
         drop(dead);
-        assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
-        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(judge.recv().await, LinkEvent::Down { .. });
+        assert_matches!(judge.recv().await, LinkEvent::Up { .. });
     });
 }
 
@@ -369,7 +370,7 @@ fn node_at_its_known_address_is_preferred_to_a_duplicate_that_connects_first() {
         let _copy = process_of_node_2(&io, 3).await;
         assert_eq!(io.timeout(Duration::from_secs(1), judge.recv()).await, None);
         original.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
-        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(judge.recv().await, LinkEvent::Up { .. });
         assert_eq!(judge.address_of(NodeId(2)), Some(super::multiaddr(test_address(2))));
     });
 }
@@ -384,11 +385,11 @@ fn unresponsive_old_address_of_a_moved_node_is_probed_only_on_its_first_connecti
         let second = Duration::from_secs(1);
         let moved = process_of_node_2(&io, 3).await;
         assert_eq!(io.timeout(second, judge.recv()).await, None);
-        assert!(matches!(judge.recv().await, LinkEvent::Up { .. }));
+        assert_matches!(judge.recv().await, LinkEvent::Up { .. });
         drop(moved);
-        assert!(matches!(judge.recv().await, LinkEvent::Down { .. }));
+        assert_matches!(judge.recv().await, LinkEvent::Down { .. });
         let _same_life = process_of_node_2(&io, 3).await;
-        assert!(matches!(io.timeout(second, judge.recv()).await, Some(LinkEvent::Up { .. })));
+        assert_matches!(io.timeout(second, judge.recv()).await, Some(LinkEvent::Up { .. }));
     });
 }
 
@@ -425,7 +426,7 @@ fn dialing_a_node_at_two_addresses_at_once_creates_one_link() {
                 Links::start(io.clone(), seeded, Arc::new(AliasTransport(io.clone(), port)));
             caller.set_peers(&[(NodeId(1), super::multiaddr(test_address(1)))]);
             for links in [&callee, &caller] {
-                assert!(matches!(links.recv().await, LinkEvent::Up { .. }));
+                assert_matches!(links.recv().await, LinkEvent::Up { .. });
                 assert_eq!(io.timeout(Duration::from_secs(5), links.recv()).await, None);
             }
         });

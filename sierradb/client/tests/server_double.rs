@@ -5,6 +5,7 @@
     reason = "the redis crate opens sockets of the machine, so its other end must be one"
 )]
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -166,11 +167,11 @@ async fn invalid_arguments_are_rejected_before_sending() {
     let (url, served) = serve(vec![vec![("PING", "+PONG\r\n".into())]]).await;
     let client = SierraClient::connect(&url).await.expect("the double answers");
     let refused = client.eappend("", "E", EAppendOptions::new()).await;
-    assert!(matches!(refused, Err(ClientError::StreamId(_))));
+    assert_matches!(refused, Err(ClientError::StreamId(_)));
     let refused = client.eappend("s", &"x".repeat(256), EAppendOptions::new()).await;
-    assert!(matches!(refused, Err(ClientError::EventName(_))));
+    assert_matches!(refused, Err(ClientError::EventName(_)));
     let refused = client.escan("s", "+", None, None).execute().await;
-    assert!(matches!(refused, Err(ClientError::ScanStart { .. })));
+    assert_matches!(refused, Err(ClientError::ScanStart { .. }));
     client.ping().await.expect("the first thing the server hears");
     served.await.expect("the script was followed");
 }
@@ -284,7 +285,7 @@ async fn a_read_starts_at_saved_positions() {
     client.eread_streams(&["a", "b"]).at([("a", 2)]).execute().await.expect("read");
     all().at(Vec::<(String, u64)>::new()).execute().await.expect("read");
     let refused = all().at([("three", 7)]).execute().await;
-    assert!(matches!(refused, Err(ClientError::PartitionName { .. })), "else it would begin at 0");
+    assert_matches!(refused, Err(ClientError::PartitionName { .. }), "else it would begin at 0");
     served.await.expect("the script was followed");
 }
 
@@ -308,8 +309,8 @@ async fn a_client_refuses_another_database_and_too_old_a_server() {
     let id = SierraClient::connect(&url).await.expect("it is recent enough").database_id();
     assert_eq!(id, ID.parse().ok());
     let expecting = || ClientOptions::new(&url).database_id(id).connect();
-    assert!(matches!(expecting().await, Err(ClientError::OtherDatabase { .. })));
-    assert!(matches!(expecting().await, Err(ClientError::Unsupported { .. })));
+    assert_matches!(expecting().await, Err(ClientError::OtherDatabase { .. }));
+    assert_matches!(expecting().await, Err(ClientError::Unsupported { .. }));
     served.await.expect("the scripts were followed");
 }
 

@@ -170,6 +170,8 @@ fn is_safe_path(path: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
 
     use super::*;
@@ -199,12 +201,12 @@ mod tests {
         let bundle = Bundle::read_tar(&*archive(&[("a", b"x"), ("bundle.json", &good)])).unwrap();
         assert_eq!(bundle.member("a"), Some(&b"x"[..]));
         let altered = archive(&[("a", b"y"), ("bundle.json", &good)]);
-        assert!(matches!(Bundle::read_tar(&*altered), Err(BundleError::Altered { .. })));
+        assert_matches!(Bundle::read_tar(&*altered), Err(BundleError::Altered { .. }));
         for path in ["../a", "/etc/passwd", "a/../../b"] {
             let result = Bundle::read_tar(&*archive(&[(path, b"x"), ("bundle.json", &good)]));
-            assert!(matches!(result, Err(BundleError::Path { .. })), "{path}: {result:?}");
+            assert_matches!(result, Err(BundleError::Path { .. }), "{path}: {result:?}");
         }
-        assert!(matches!(Bundle::read_tar(&b""[..]), Err(BundleError::About(_))));
+        assert_matches!(Bundle::read_tar(&b""[..]), Err(BundleError::About(_)));
     }
 
     #[test]

@@ -120,6 +120,8 @@ fn parse_error_reply(line: &str) -> Result<Value, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const REPLY: &[u8] = b"%2\r\n+has_more\r\n#f\r\n$6\r\nevents\r\n*3\r\n:-7\r\n$-1\r\n_\r\n";
@@ -135,7 +137,7 @@ mod tests {
         assert_eq!(decode(&behind), Ok((map, REPLY.len())));
         for cut in 0..REPLY.len() {
             let part = decode(&REPLY[..cut]);
-            assert!(matches!(part, Err(DecodeError::Short(len)) if len > cut), "{cut}: {part:?}");
+            assert_matches!(part, Err(DecodeError::Short(len)) if len > cut, "{cut}: {part:?}");
         }
     }
 
@@ -145,9 +147,9 @@ mod tests {
             ["hello\r\n", ":1x\r\n", "$1\r\nab\r\n", "-NOSUCHCODE x\r\n", "*-2\r\n", "+a\rb"]
         {
             let decoded = decode(bytes.as_bytes());
-            assert!(matches!(decoded, Err(DecodeError::Malformed(_))), "{bytes:?}");
+            assert_matches!(decoded, Err(DecodeError::Malformed(_)), "{bytes:?}");
         }
         let deep = "*1\r\n".repeat(40);
-        assert!(matches!(decode(deep.as_bytes()), Err(DecodeError::Malformed(_))));
+        assert_matches!(decode(deep.as_bytes()), Err(DecodeError::Malformed(_)));
     }
 }

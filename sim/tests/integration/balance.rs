@@ -1,5 +1,6 @@
 //! Tests that a node regains its share of the leaderships after an outage.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ fn a_restarted_node_regains_its_share_of_leaderships_after_a_minute() {
     let counts: Vec<usize> = leads.iter().map(|(_, count)| *count).collect();
     assert_eq!(counts, [0, 2, 0, 1, 2], "of {BUCKETS} buckets on {NODES} nodes: {leads:?}");
     let spells = idle_spells(&leads);
-    assert!(matches!(spells[..], [65..80]), "down for 5 s, and a minute more: {leads:?}");
+    assert_matches!(spells[..], [65..80], "down for 5 s, and a minute more: {leads:?}");
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn second_outage_of_a_node_doubles_the_delay_before_it_regains_leaderships() {
     let cuts = [20, 120].map(|second| [1, 2].map(|peer| (second * 1_000, cut(peer))));
     let leads = leads_of_a_life(cuts.as_flattened(), 300);
     let spells = idle_spells(&leads);
-    assert!(matches!(spells[..], [60..80, 120..140]), "{leads:?}");
+    assert_matches!(spells[..], [60..80, 120..140], "{leads:?}");
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn rebalancing_moves_no_leadership_to_a_node_that_cannot_reach_all_peers() {
     let away = Act::Kill { node: 0, down_ms: 5_000 };
     let leads = leads_of_a_life(&[(8_000, away), (9_000, apart)], 250);
     let spells = idle_spells(&leads);
-    assert!(matches!(spells[..], [160..185]), "a minute after it reached them again: {leads:?}");
+    assert_matches!(spells[..], [160..185], "a minute after it reached them again: {leads:?}");
 }
 
 #[test]
@@ -97,5 +98,5 @@ fn rebalancing_moves_no_leadership_to_a_node_with_a_full_disk() {
     let full = Act::Fill { node: 0, for_ms: 100_000, free_bytes: None };
     let leads = leads_of_a_life(&[(8_000, away), (15_000, full)], 250);
     let spells = idle_spells(&leads);
-    assert!(matches!(spells[..], [160..190]), "a minute after it had room again: {leads:?}");
+    assert_matches!(spells[..], [160..190], "a minute after it had room again: {leads:?}");
 }

@@ -1,5 +1,6 @@
 //! Tests recovering a single server from a cluster that has lost its majority, with power losses during the recovery.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -131,8 +132,9 @@ fn recovery_from_a_majority_keeps_all_acknowledged_events_despite_crashes() {
                 if !matches!(known, Ok(None)) {
                     recover(io.clone()).await;
                 }
-                assert!(
-                    matches!(Node::stored_membership(&io, dir).await, Ok(None)),
+                assert_matches!(
+                    Node::stored_membership(&io, dir).await,
+                    Ok(None),
                     "it has left its cluster"
                 );
                 let fork = Fork::load(&io, dir).await.expect("it has a history");

@@ -1,5 +1,6 @@
 //! Records requests on a simulated server, and replays them from its debug bundle.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -219,7 +220,7 @@ fn requests_agree_with_older_data_and_with_the_values_that_the_server_chose() {
                     "EWRITE * KEY {PRIVATE}{{k}} CHECK TAG {PRIVATE} PREFIX a EVENT b{{k}} E"
                 ))
                 .await;
-            assert!(matches!(refused, Value::Error { .. }));
+            assert_matches!(refused, Value::Error { .. });
             // Values that look like keywords must not make the request log misjudge the values after them.
             let write = format!(
                 "EWRITE EVENT KEY TAG CHECK NAME TAG TAG {PRIVATE} EVENT EVENT KEY PAYLOAD EVENT TAG {PRIVATE}"

@@ -101,6 +101,8 @@ fn push_kind_name(kind: &redis::PushKind) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -133,7 +135,7 @@ mod tests {
 
     #[test]
     fn unsupported_resp_types_are_rejected() {
-        assert!(matches!(from_redis_value(redis::Value::Double(1.0)), Err(ClientError::Reply(_))));
+        assert_matches!(from_redis_value(redis::Value::Double(1.0)), Err(ClientError::Reply(_)));
         assert!(from_redis_value(redis::Value::Array(vec![redis::Value::Set(vec![])])).is_err());
     }
 }

@@ -173,6 +173,8 @@ fn resume_from<Name: Clone>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn words(command: &Command) -> String {
@@ -287,6 +289,6 @@ mod tests {
         let words: Vec<_> =
             format!("ESUB a a {key}").split(' ').map(|w| w.to_owned().into()).collect();
         let Ok(Command::ESub(request)) = Command::from_args(&words) else { panic!("ESUB") };
-        assert!(matches!(Positions::for_streams(request), Err(ClientError::TwoKeys { .. })));
+        assert_matches!(Positions::for_streams(request), Err(ClientError::TwoKeys { .. }));
     }
 }

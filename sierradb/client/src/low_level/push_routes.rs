@@ -129,6 +129,8 @@ impl Route {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn end_frame(id: Uuid) -> PushInfo {
@@ -143,7 +145,7 @@ mod tests {
         let id = Uuid::from_u128(1);
         routes.push(end_frame(id));
         let mut queue = routes.take_queue(id).unwrap();
-        assert!(matches!(queue.try_recv(), Ok(Frame::Ended { .. })));
+        assert_matches!(queue.try_recv(), Ok(Frame::Ended { .. }));
         assert!(routes.take_queue(id).is_none(), "a queue is claimed once");
         routes.remove(id);
         assert!(routes.take_queue(id).is_some());

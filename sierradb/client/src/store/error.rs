@@ -270,12 +270,14 @@ fn parse_wrong_version(text: &str) -> Option<Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_position_beyond_the_events_means_that_the_database_has_changed() {
         let text = "the position 00 is beyond the events of this database: it comes from another";
         let error = Error::from_error_reply(ErrorCode::InvalidArg, text.to_owned());
-        assert!(matches!(error, Error::DatabaseChanged { .. }), "{error:?}");
+        assert_matches!(error, Error::DatabaseChanged { .. });
     }
 }

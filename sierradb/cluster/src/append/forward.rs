@@ -521,6 +521,7 @@ impl Outcome {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
@@ -550,6 +551,6 @@ mod tests {
         let outrun = after_corruption(|it| it.fail_overtaken(&[(0, 3)]));
         assert_eq!(outrun, Poll::Ready(Err(AppendError::Outrun { partition_id: 3 })));
         let late = after_corruption(|it| it.fail_remaining(it.deadline, false));
-        assert!(matches!(late, Poll::Ready(Err(AppendError::Read(_)))), "{late:?}");
+        assert_matches!(late, Poll::Ready(Err(AppendError::Read(_))));
     }
 }

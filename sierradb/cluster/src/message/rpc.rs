@@ -585,6 +585,8 @@ pub(super) mod always_some {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -625,10 +627,8 @@ mod tests {
             let frame = sent.encode();
             assert!(len == 0 || frame.as_ptr() == place);
             let read = Envelope::decode(&frame).unwrap();
-            assert!(
-                matches!(read.content, Rpc::Append { term: u64::MAX, after: u64::MAX, transactions }
-                    if transactions == [7; 300][..len] && (len == 0 || transactions.as_ptr() == place))
-            );
+            assert_matches!(read.content, Rpc::Append { term: u64::MAX, after: u64::MAX, transactions }
+                    if transactions == [7; 300][..len] && (len == 0 || transactions.as_ptr() == place));
         }
         let mut greeting =
             Envelope { number: 1, content: Rpc::WhoLeads { bucket_id: 3 } }.encode().to_vec();
@@ -668,6 +668,6 @@ mod tests {
         }
         let (waited, cause) = (std::time::Duration::ZERO, String::new());
         let unknown = forwarded(AppendError::OutcomeUnknown { bucket_id: 3, waited, cause });
-        assert!(matches!(unknown, AppendError::OutcomeUnknown { bucket_id: 3, .. }), "{unknown}");
+        assert_matches!(unknown, AppendError::OutcomeUnknown { bucket_id: 3, .. });
     }
 }

@@ -192,6 +192,8 @@ fn decode_event(bytes: &mut Bytes) -> Result<EventDraft, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use sierradb::{Condition, Selector, encode_tags};
@@ -244,7 +246,7 @@ mod tests {
         ];
         let checked = Transaction::from_drafts(key, key, vec![tagged]).unwrap();
         let sent = [plain, checked.with_conditions(&conditions).unwrap().with_key_name(&name)];
-        assert!(matches!(append_request(1, 0, sent[..1].iter(), false), Rpc::Append { .. }));
+        assert_matches!(append_request(1, 0, sent[..1].iter(), false), Rpc::Append { .. });
 
         let frame = Envelope { number: 2, content: append_request(1, 0, sent.iter(), true) };
         let (received, clock_ns) =

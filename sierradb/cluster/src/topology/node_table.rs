@@ -420,6 +420,8 @@ impl Topology {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::assert_matches;
+
     use super::NodeState::{Active, Draining, Gone, Joining, Leaving};
     use super::*;
     use crate::topology::name::tests::names;
@@ -571,6 +573,6 @@ pub(crate) mod tests {
             let incarnation = Uuid::from_u128(number);
             table.with_change(TableChange::Admit { incarnation }).map(Option::unwrap)
         };
-        assert!(matches!((10..20).try_fold(table, admit), Err(TableError::TooLarge { .. })));
+        assert_matches!((10..20).try_fold(table, admit), Err(TableError::TooLarge { .. }));
     }
 }

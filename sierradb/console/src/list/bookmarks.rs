@@ -81,6 +81,8 @@ fn lock(recent: &Mutex<CursorCache>) -> MutexGuard<'_, CursorCache> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -96,7 +98,7 @@ mod tests {
         let [opened, unopened] = ["1", "2"].map(|it| bookmarks.shorten(&cursor(it)));
         assert!(bookmarks.expand(&opened).unwrap() == cursor("1"));
         let newest = ["3", "4"].map(|it| bookmarks.shorten(&cursor(it)));
-        assert!(matches!(bookmarks.expand(&unopened), Err(PageError::NotFound(_))));
+        assert_matches!(bookmarks.expand(&unopened), Err(PageError::NotFound(_)));
         assert!(bookmarks.expand(&opened).unwrap() == cursor("1"));
         assert!(bookmarks.expand(&newest[0]).unwrap() == cursor("3"));
     }

@@ -3,6 +3,7 @@ mod follow;
 mod interruptions;
 mod split;
 
+use std::assert_matches;
 use std::path::Path;
 
 use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
@@ -123,7 +124,7 @@ fn every_snapshot_of_a_backup_can_be_restored() {
         let fork = Fork { parent: database.identity(), next_sequences: vec![8, 0] };
         assert_eq!(Fork::load(&io, Path::new("/old")).await, Some(fork));
         let early = restored(&io, "/older", Some(snapshots[0].time_ms - 1)).await;
-        assert!(matches!(early, Err(BackupError::TooEarly { .. })), "{early:?}");
+        assert_matches!(early, Err(BackupError::TooEarly { .. }));
     });
 }
 
@@ -152,19 +153,19 @@ fn backup_and_restore_never_overwrite_unrelated_data() {
         let (io, database, _) = backed_up_database(&host).await;
         let other = Database::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
         let outcome = run_into(&io, &other, "/mirror").await;
-        assert!(matches!(outcome, Err(BackupError::OtherDatabase { .. })));
+        assert_matches!(outcome, Err(BackupError::OtherDatabase { .. }));
         other.close().await;
         let outcome = run_into(&io, &database, "/other").await;
-        assert!(matches!(outcome, Err(BackupError::NotEmpty { .. })));
+        assert_matches!(outcome, Err(BackupError::NotEmpty { .. }));
         for dir in ["/other", "/mirror"] {
-            assert!(matches!(restored(&io, dir, None).await, Err(BackupError::NotEmpty { .. })));
+            assert_matches!(restored(&io, dir, None).await, Err(BackupError::NotEmpty { .. }));
         }
         let opened = Database::open_with(io.clone(), Path::new("/mirror"), options()).await;
-        assert!(matches!(opened, Err(OpenError::Backup { .. })), "{opened:?}");
+        assert_matches!(opened, Err(OpenError::Backup { .. }));
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         host.put_file("/mirror/manifest", b"as an older version would repair it");
         let outcome = run_into(&io, &database, "/mirror").await;
-        assert!(matches!(outcome, Err(BackupError::NotEmpty { .. })));
+        assert_matches!(outcome, Err(BackupError::NotEmpty { .. }));
     });
 }
 
@@ -176,9 +177,9 @@ fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
         let found =
             inspect(&io, Location::Directory(Path::new("/mirror")), &mut |_| {}).await.unwrap();
         assert_eq!(found.corrupt.len(), 1, "{found:?}");
-        assert!(matches!(restored(&io, "/new", None).await, Err(BackupError::Damaged { .. })));
+        assert_matches!(restored(&io, "/new", None).await, Err(BackupError::Damaged { .. }));
         let opened = Database::open_with(io.clone(), Path::new("/new"), options()).await;
-        assert!(matches!(opened, Err(OpenError::Restoring { .. })), "{opened:?}");
+        assert_matches!(opened, Err(OpenError::Restoring { .. }));
         let events = restored(&io, "/new", Some(first.time_ms)).await.unwrap();
         assert_eq!(events, 8, "before the damage");
     });
@@ -197,7 +198,7 @@ fn an_incremental_backup_fails_if_the_source_log_has_diverged() {
         for numbers in [100..101, 101..120] {
             append(&copy, numbers).await;
             let outcome = run_into(&io, &copy, "/mirror").await;
-            assert!(matches!(outcome, Err(BackupError::Diverged { .. })));
+            assert_matches!(outcome, Err(BackupError::Diverged { .. }));
         }
     });
 }

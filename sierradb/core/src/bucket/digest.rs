@@ -67,6 +67,8 @@ impl Digest {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use xxhash_rust::xxh3::xxh3_128;
 
     use super::*;
@@ -88,6 +90,6 @@ mod tests {
     #[test]
     fn digest_fails_if_the_file_is_shorter_than_expected() {
         let found = poll_once(Digest::default().finish(file(vec![1; 100]).as_ref(), 101));
-        assert!(matches!(found, Err(SealError::Length { expected: 101, found: 100 })));
+        assert_matches!(found, Err(SealError::Length { expected: 101, found: 100 }));
     }
 }

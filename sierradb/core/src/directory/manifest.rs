@@ -275,6 +275,8 @@ fn number_field<T: std::str::FromStr>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -337,7 +339,7 @@ mod tests {
             let mut manifest = sample();
             change(&mut manifest);
             let refused = Manifest::decode(&manifest.encode()).unwrap_err();
-            assert!(matches!(refused, ManifestError::Sizes { .. }), "{refused}");
+            assert_matches!(refused, ManifestError::Sizes { .. });
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests that write a database, corrupt its files, repair them and reopen the database.
 #![expect(clippy::disallowed_methods, reason = "damages real files")]
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 use sierradb_io::sim::{CrashKind, CrashPoint, MetadataOrder, SimConfig, SimHost, SurvivalRate};
@@ -76,7 +77,7 @@ fn corrupt_first_frame(dir: &Path) {
 /// Truncates the corrupt log and checks that appends work again. Returns the loss and the number of remaining events.
 fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
     let refused = options().open(dir).unwrap();
-    assert!(matches!(append(&refused), Err(AppendError::ReadOnly { .. })));
+    assert_matches!(append(&refused), Err(AppendError::ReadOnly { .. }));
     os::wait(refused.close());
     drop(refused);
     let (io, at) = (Io::os(), dir.to_owned());
@@ -84,7 +85,7 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
         let loss = find_tail_loss(&io, &at, 0).await.unwrap();
         accept_tail_loss(&io, &at, &loss).await.unwrap();
         let outcome = find_tail_loss(&io, &at, 0).await;
-        assert!(matches!(outcome, Err(RepairError::LogSound { bucket_id: 0 })));
+        assert_matches!(outcome, Err(RepairError::LogSound { bucket_id: 0 }));
         loss
     });
     let mut left = 0;
@@ -215,7 +216,7 @@ fn repair_truncated_segment(has_checkpoint: bool) {
         let loss = find_hole_loss(&io, dir, 0).await.unwrap();
         accept_hole(&io, dir, &loss).await.unwrap();
         let again = find_hole_loss(&io, dir, 0).await;
-        assert!(matches!(again, Err(RepairError::LogSound { .. })), "{again:?}");
+        assert_matches!(again, Err(RepairError::LogSound { .. }));
         let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
         let mirror = crate::backup::Location::Directory(Path::new("/mirror"));
         let copied = crate::backup::back_up_to(
@@ -253,7 +254,7 @@ fn truncation_is_refused_if_the_data_loss_differs_from_the_report_the_caller_acc
         let other = TailLoss { frame_count: loss.frame_count + 1, ..loss };
         let before = std::fs::read(&path).unwrap();
         let refused = accept_tail_loss(&io, &at, &other).await;
-        assert!(matches!(refused, Err(RepairError::Changed)));
+        assert_matches!(refused, Err(RepairError::Changed));
         (before, std::fs::read(&path).unwrap())
     });
     assert_eq!(bytes.0, bytes.1);
@@ -265,8 +266,8 @@ fn repair_refuses_an_unknown_bucket_or_a_locked_directory() {
     let (io, at) = (Io::os(), dir.path().to_owned());
     os::wait(async move {
         let refused = find_tail_loss(&io, &at, 1).await.unwrap_err();
-        assert!(matches!(refused, RepairError::NoSuchBucket { bucket_id: 1, last: 0 }));
-        assert!(matches!(find_manifest(&io, &at).await, Err(RepairError::ManifestSound)));
+        assert_matches!(refused, RepairError::NoSuchBucket { bucket_id: 1, last: 0 });
+        assert_matches!(find_manifest(&io, &at).await, Err(RepairError::ManifestSound));
     });
     let _db = options().open(dir.path()).unwrap();
     let (io, at) = (Io::os(), dir.path().to_owned());
@@ -351,7 +352,7 @@ async fn check_and_finish(host: &SimHost, loss: &HoleLoss, case: &str) {
         assert!(finish_repair(&io, dir, 0).await.unwrap(), "{case}");
     } else if !has("0000000001.seg") {
         let refused = Database::open_with(io.clone(), dir, options()).await;
-        assert!(matches!(refused, Err(crate::OpenError::Incomplete { .. })), "{case}");
+        assert_matches!(refused, Err(crate::OpenError::Incomplete { .. }), "{case}");
         accept_hole(&io, dir, loss).await.expect(case);
     }
     assert!(!crate::directory::log_ends::has_records(&io, dir).await.unwrap(), "{case}");

@@ -228,6 +228,8 @@ impl PackedEntries {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -247,7 +249,7 @@ mod tests {
         let extended = [frame.to_vec(), vec![0; 8]].concat();
         for bytes in [flipped, truncated, extended] {
             let corrupt = ReplicaEntry::from_frame((5, 2), bytes.into());
-            assert!(matches!(corrupt, Err(EntryError::Damaged { .. })), "{corrupt:?}");
+            assert_matches!(corrupt, Err(EntryError::Damaged { .. }));
         }
     }
 }

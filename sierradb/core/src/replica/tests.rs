@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -112,7 +113,7 @@ fn log_entry_stays_in_flight_after_its_append_times_out_until_it_commits() {
         let entries = log.take_planned(2);
         store(&log, Order { ticket: 1, entries, ..Order::default() }).await;
         let answer = pending.await;
-        assert!(matches!(answer, Err(AppendError::OutcomeUnknown { .. })), "{answer:?}");
+        assert_matches!(answer, Err(AppendError::OutcomeUnknown { .. }));
         assert_eq!(io.timeout(Duration::from_secs(60), log.settled()).await, None);
         log.commit(2);
         assert_eq!(io.timeout(Duration::ZERO, log.settled()).await, Some(()));
@@ -398,7 +399,7 @@ fn repair_restores_corrupt_entries_and_rejects_wrong_copies() {
             let frame = entries[6].frame().clone();
             let other = ReplicaEntry::from_checked_frame((index, 2), frame);
             for other in [&entries[5], &other] {
-                assert!(matches!(segment_repair.write(other).await, Err(MendError::Misfit { .. })));
+                assert_matches!(segment_repair.write(other).await, Err(MendError::Misfit { .. }));
             }
             // A wrong, shorter entry may be accepted at first, but the entries after it then do not fit.
             let mut taken = segment_repair.write(&ReplicaEntry::no_op(index, 2)).await;
@@ -613,8 +614,8 @@ fn directory_cannot_be_opened_as_another_replica_or_a_single_node() {
         let options = DatabaseOptions { partition_count: 1, bucket_count: 1, ..Default::default() };
         let refused =
             Database::open_replicas(io.clone(), Path::new(DIR), options.clone(), members(2));
-        assert!(matches!(refused.await, Err(crate::OpenError::OtherMembers { found: 1, .. })));
+        assert_matches!(refused.await, Err(crate::OpenError::OtherMembers { found: 1, .. }));
         let refused = Database::open_with(io, Path::new(DIR), options).await;
-        assert!(matches!(refused, Err(crate::OpenError::Clustered { voters: 3, .. })));
+        assert_matches!(refused, Err(crate::OpenError::Clustered { voters: 3, .. }));
     });
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -115,7 +116,7 @@ fn bit_rot_in_an_index_is_repairable() {
         let report = check(&io, VerifyDepth::Full).await;
         assert_eq!(report.soundness, Soundness::Repairable);
         let problem = &report.findings[0].problem;
-        assert!(matches!(problem, Problem::Index { .. }), "{:?}", problems(&report));
+        assert_matches!(problem, Problem::Index { .. }, "{:?}", problems(&report));
         assert_eq!(report.buckets[0].ending, LogEnding::Clean);
     });
 }
@@ -140,7 +141,7 @@ fn index_file_copied_from_another_segment_is_reported_as_unusable() {
         for depth in [VerifyDepth::Full, VerifyDepth::Quick] {
             let report = check(&io, depth).await;
             assert_eq!(report.soundness, Soundness::Repairable);
-            assert!(matches!(report.findings[0].problem, Problem::Index { .. }));
+            assert_matches!(report.findings[0].problem, Problem::Index { .. });
             assert_eq!(report.buckets[0].events, 600);
         }
     });
@@ -167,7 +168,7 @@ fn frames_after_a_corrupt_segment_header_are_still_checked() {
         let io = filled(&host).await;
         assert!(host.flip_bit(file_of(SegmentFile::Log, 3), 30, 3));
         let report = check(&io, VerifyDepth::Full).await;
-        assert!(matches!(report.findings[0].problem, Problem::SegmentHeader { .. }));
+        assert_matches!(report.findings[0].problem, Problem::SegmentHeader { .. });
         assert_eq!((report.buckets[0].events, report.soundness), (600, Soundness::Damaged));
     });
 }
@@ -206,7 +207,7 @@ fn torn_last_frame_is_repairable_but_a_flipped_bit_in_it_is_data_loss() {
         assert!(host.overwrite(&path, at, &whole[..64]));
         let report = check(&io, VerifyDepth::Full).await;
         let problem = &report.findings[0].problem;
-        assert!(matches!(problem, Problem::TornEnd { .. }), "{:?}", problems(&report));
+        assert_matches!(problem, Problem::TornEnd { .. }, "{:?}", problems(&report));
         assert_eq!(report.findings[0].offset, Some(at));
         assert_eq!(report.soundness, Soundness::Repairable);
         assert_eq!(report.buckets[0].ending, LogEnding::Torn);
@@ -214,7 +215,7 @@ fn torn_last_frame_is_repairable_but_a_flipped_bit_in_it_is_data_loss() {
         whole[1000] ^= 1;
         assert!(host.overwrite(&path, at, &whole));
         let report = check(&io, VerifyDepth::Quick).await;
-        assert!(matches!(report.findings[0].problem, Problem::LostTail { .. }));
+        assert_matches!(report.findings[0].problem, Problem::LostTail { .. });
         assert_eq!(report.buckets[0].ending, LogEnding::Damaged);
     });
 }
@@ -312,7 +313,7 @@ fn one_corrupt_slot_in_the_state_file_is_repairable() {
         let report = check(&io, VerifyDepth::Quick).await;
         assert_eq!(report.soundness, Soundness::Repairable);
         let found = &report.findings[0].problem;
-        assert!(matches!(found, Problem::StateSlot { slot: 0, .. } | Problem::State), "{found}");
+        assert_matches!(found, Problem::StateSlot { slot: 0, .. } | Problem::State);
     });
 }
 
@@ -323,15 +324,15 @@ fn verify_fails_for_a_missing_database_an_unknown_bucket_or_a_held_lock() {
         let all = VerifyOptions::default();
         io.disk().create_dir(Path::new("/empty")).await.unwrap();
         let missing = verify(&io, Path::new("/empty"), all, &mut |_| {}).await;
-        assert!(matches!(missing, Err(VerifyError::NoDatabase { .. })));
+        assert_matches!(missing, Err(VerifyError::NoDatabase { .. }));
         assert_eq!(io.disk().list(Path::new("/empty")).await.unwrap(), []);
         let io = filled(&host).await;
         let one = VerifyOptions { bucket_id: Some(1), ..all };
         let missing = verify(&io, Path::new(DIR), one, &mut |_| {}).await;
-        assert!(matches!(missing, Err(VerifyError::NoSuchBucket { bucket_id: 1, last: 0 })));
+        assert_matches!(missing, Err(VerifyError::NoSuchBucket { bucket_id: 1, last: 0 }));
         let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
         let locked = verify(&io, Path::new(DIR), all, &mut |_| {}).await;
-        assert!(matches!(locked, Err(VerifyError::Open(crate::OpenError::Locked { .. }))));
+        assert_matches!(locked, Err(VerifyError::Open(crate::OpenError::Locked { .. })));
         db.close().await;
     });
 }
@@ -368,8 +369,8 @@ fn dump_lists_every_frame_and_marks_corrupt_ones() {
         let frames = items.iter().filter(|item| matches!(item, DumpItem::Frame { .. })).count();
         let events = items.iter().filter(|item| matches!(item, DumpItem::Event { .. })).count();
         assert!(frames > 100 && frames == events, "{frames} frames, {events} events");
-        assert!(matches!(items[0], DumpItem::Header { number: 1, first_index: 2, .. }));
-        assert!(matches!(items.last(), Some(DumpItem::End { .. })));
+        assert_matches!(items[0], DumpItem::Header { number: 1, first_index: 2, .. });
+        assert_matches!(items.last(), Some(DumpItem::End { .. }));
         assert!(items[2].to_string().contains("stream-0"), "{}", items[2]);
         assert!(host.flip_bit(&path, 50_000, 3));
         let mut corrupt = Vec::new();

@@ -1,6 +1,7 @@
 //! Tests appends whose check for duplicate event ids must read from disk.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ fn hanging_read_blocks_only_its_partition_and_only_until_the_append_timeout() {
         let beside = keys.find(beside).unwrap();
         db.append_events(one_event(beside, 3_000, 10)).await.unwrap();
         assert!(io.clock().now().since(begun) < TIMEOUT, "it waited for the hanging read");
-        assert!(matches!(hangs.await, Err(AppendError::Busy { .. })));
+        assert_matches!(hangs.await, Err(AppendError::Busy { .. }));
         behind.await.unwrap();
         assert!(io.clock().now().since(begun) < TIMEOUT + TIMEOUT / 4);
         drop(db);
@@ -80,7 +81,7 @@ fn retried_transaction_is_detected_by_looking_up_only_its_first_event_id() {
         let misses = || db.stats().cache.misses;
         let before = misses();
         let refused = db.append_events(one_event(KEY, 1, 1_000)).await;
-        assert!(matches!(refused, Err(AppendError::Duplicate { .. })), "nine others belong to it");
+        assert_matches!(refused, Err(AppendError::Duplicate { .. }), "nine others belong to it");
         let (one, before) = (misses() - before, misses());
         let again = db.append_events(events(KEY, 1..11, 1_000)).await.unwrap();
         assert!(again.duplicate);

@@ -11,6 +11,7 @@ mod offline;
 mod sectors;
 mod stopping;
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -186,8 +187,8 @@ async fn check_survivors(db: &Database, lost: &[u64], end: u64) {
         let read = db.read_event(Uuid::from_u128(u128::from(n) + 1_000)).await;
         let again = db.append_events(transaction(n)).await;
         if lost.contains(&n) {
-            assert!(matches!(read, Err(ReadError::Damaged { .. })), "{n}: {read:?}");
-            assert!(matches!(again, Err(AppendError::Read(_))), "{n}: {again:?}");
+            assert_matches!(read, Err(ReadError::Damaged { .. }), "{n}: {read:?}");
+            assert_matches!(again, Err(AppendError::Read(_)), "{n}: {again:?}");
         } else {
             assert_eq!(read.unwrap().unwrap().partition_sequence, n);
             assert!(again.unwrap().duplicate);
@@ -276,7 +277,7 @@ fn startup_detects_corruption_in_an_unindexed_segment_despite_a_stale_checkpoint
         host.put_file(segment(1).with_extension("ckp"), &checkpoint);
         let (_, db) = open(&host).await;
         let refused = db.append_events(transaction(150)).await;
-        assert!(matches!(refused, Err(AppendError::ReadOnly { .. })), "{refused:?}");
+        assert_matches!(refused, Err(AppendError::ReadOnly { .. }));
         assert!(db.stream_version(PARTITION, &stream(0)).await.is_err(), "no version is known");
         db.close().await;
     });
@@ -289,7 +290,7 @@ async fn check_offline(io: &Io) -> (BucketReport, Holes) {
     let is_named = |problem: &Problem| matches!(problem, Problem::LostFrames { .. });
     assert!(report.findings.iter().any(|it| it.offset.is_some() && is_named(&it.problem)));
     let tail = find_tail_loss(io, Path::new(DIR), 0).await;
-    assert!(matches!(tail, Err(RepairError::LogSound { .. })), "nothing is to be cut: {tail:?}");
+    assert_matches!(tail, Err(RepairError::LogSound { .. }), "nothing is to be cut: {tail:?}");
     let holes = find_holes(io, Path::new(DIR), 0).await.unwrap();
     (report.buckets[0].clone(), holes)
 }
@@ -346,7 +347,7 @@ fn corrupt_last_frame_makes_the_bucket_read_only_until_truncated() {
         corrupt_frame(&host, 1, last);
         let (io, db) = open(&host).await;
         let refused = db.append_events(transaction(40)).await;
-        assert!(matches!(refused, Err(AppendError::ReadOnly { .. })), "39 could be used twice");
+        assert_matches!(refused, Err(AppendError::ReadOnly { .. }), "39 could be used twice");
         assert_eq!(db.stats().buckets[0].damaged[0].offset, last);
         db.close().await;
         drop(db);

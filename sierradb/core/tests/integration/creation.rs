@@ -1,6 +1,7 @@
 //! Tests for a database creation that is refused or interrupted.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::assert_matches;
 use std::path::Path;
 
 use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
@@ -82,7 +83,7 @@ fn invalid_options_are_rejected_before_any_file_is_created() {
         let options =
             DatabaseOptions { partition_count: 3, bucket_count: 2, ..DatabaseOptions::default() };
         let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
-        assert!(matches!(refused, Err(OpenError::Options { .. })));
+        assert_matches!(refused, Err(OpenError::Options { .. }));
         assert!(host.files().is_empty());
     });
 }

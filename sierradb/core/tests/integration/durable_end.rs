@@ -6,6 +6,7 @@
     reason = "a test fails by panicking, in its helpers too"
 )]
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,8 +30,8 @@ async fn append(db: &Database, n: u64) -> Result<u64, AppendError> {
 }
 
 async fn assert_corrupt(db: &Database) {
-    assert!(matches!(append(db, 999).await, Err(AppendError::ReadOnly { .. })));
-    assert!(matches!(db.partition_sequence(PARTITION), Err(ReadError::Damaged { .. })));
+    assert_matches!(append(db, 999).await, Err(AppendError::ReadOnly { .. }));
+    assert_matches!(db.partition_sequence(PARTITION), Err(ReadError::Damaged { .. }));
     assert_eq!(db.stats().buckets[0].damaged_ranges, 1);
 }
 
@@ -162,7 +163,7 @@ fn bucket_whose_segment_files_are_deleted_is_reported_as_corrupt() {
         }
         let options = no_reserve_options();
         let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
-        assert!(matches!(refused, Err(OpenError::Incomplete { .. })));
+        assert_matches!(refused, Err(OpenError::Incomplete { .. }));
         // Simulate a directory from a release that did not write the file `ends`.
         assert!(host.remove_file(Path::new(DIR).join("ends")));
         for _ in 0..2 {

@@ -1,6 +1,8 @@
 //! Tests the public API of the embedded database on real files.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use std::assert_matches;
+
 use sierradb::limits::MAX_TIMESTAMP_NS;
 use sierradb::{
     AppendError, Arrival, CurrentVersion, Database, DatabaseOptions, DefaultKey, Direction,
@@ -78,7 +80,7 @@ fn a_stream_id_that_exists_under_both_keys_is_an_error() {
     let stream = StreamId::new("old-{7}").unwrap();
     wait(db.append(&stream, EventData::new("E", "x"))).unwrap();
     wait(db.append_events(one("old-{7}", ExpectedVersion::Empty, b"y"))).unwrap();
-    assert!(matches!(wait(db.load_stream(&stream)), Err(ReadError::TwoStreams { .. })));
+    assert_matches!(wait(db.load_stream(&stream)), Err(ReadError::TwoStreams { .. }));
 }
 
 #[test]
@@ -86,7 +88,7 @@ fn the_key_rule_single_refuses_a_new_stream_with_another_key() {
     let dir = tempfile::tempdir().unwrap();
     let db = open_with_rule(dir.path(), KeyRule::Single, 1);
     let stored = wait(db.append_events(one("s", ExpectedVersion::Any, b"x")));
-    assert!(matches!(stored, Err(AppendError::KeyMismatch { .. })));
+    assert_matches!(stored, Err(AppendError::KeyMismatch { .. }));
 }
 
 #[test]
@@ -132,7 +134,7 @@ fn a_wrong_expected_version_stores_none_of_the_events() {
     for stale in [ExpectedVersion::Empty, ExpectedVersion::Exact(0), ExpectedVersion::Exact(2)] {
         let refused = append(stale, ["x", "y"]).unwrap_err();
         let at_1 = CurrentVersion::Current(1);
-        assert!(matches!(refused, AppendError::WrongVersion { current, .. } if current == at_1));
+        assert_matches!(refused, AppendError::WrongVersion { current, .. } if current == at_1);
     }
     append(ExpectedVersion::Exact(1), ["c", "d"]).unwrap();
     assert_eq!(payloads(&db, &user()), ["a", "b", "c", "d"]);
@@ -148,7 +150,7 @@ fn invalid_names_and_empty_appends_are_rejected() {
     for name in [String::new(), "n".repeat(256)] {
         let events = [EventData::new("Valid", "a"), EventData::new(name, "b")];
         let refused = wait(db.append_expecting(&user(), ExpectedVersion::Any, events)).unwrap_err();
-        assert!(matches!(refused, AppendError::Invalid(InvalidTransaction::EventName { .. })));
+        assert_matches!(refused, AppendError::Invalid(InvalidTransaction::EventName { .. }));
     }
     let refused = wait(db.append_expecting(&user(), ExpectedVersion::Any, []));
     assert_eq!(refused, Err(AppendError::Invalid(InvalidTransaction::Empty)));
@@ -219,10 +221,10 @@ fn appended_events_are_read_back_after_a_reopen() {
     assert_eq!(wait(db.stream_version(partition, &stream)).unwrap(), Some(0));
     assert_eq!(db.partition_sequence(partition).unwrap(), Some(0));
     let refused = wait(db.append_events(one("user-123", ExpectedVersion::Empty, b"b")));
-    assert!(matches!(
+    assert_matches!(
         refused,
         Err(AppendError::WrongVersion { current: CurrentVersion::Current(0), .. })
-    ));
+    );
 }
 
 #[test]
@@ -320,7 +322,7 @@ fn subscription_receives_existing_events_and_then_newly_appended_events() {
     };
     wait(futures_util::future::join(append, follow));
     wait(db.close());
-    assert!(matches!(wait(all.next()), Err(sierradb::ReadError::Closed)));
+    assert_matches!(wait(all.next()), Err(sierradb::ReadError::Closed));
 }
 
 #[test]
@@ -339,7 +341,7 @@ fn retry_with_the_same_ids_returns_the_original_result() {
         Transaction::new(key, key, vec![event]).unwrap()
     };
     let refused = wait(db.append_events(other));
-    assert!(matches!(refused, Err(AppendError::Duplicate { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AppendError::Duplicate { .. }));
 }
 
 #[test]
@@ -352,10 +354,10 @@ fn duplicate_and_version_checks_take_an_in_flight_append_into_account() {
     let late = db.begin_append(one("orders", ExpectedVersion::Empty, b"late"));
     let (first, retry, late) = (wait(first).unwrap(), wait(retry).unwrap(), wait(late));
     assert_eq!(first.first_partition_sequence, retry.first_partition_sequence);
-    assert!(matches!(
+    assert_matches!(
         late,
         Err(AppendError::WrongVersion { current: CurrentVersion::Current(0), .. })
-    ));
+    );
 }
 
 #[test]
@@ -422,7 +424,7 @@ fn multi_stream_transaction_assigns_versions_and_sequences_in_event_order() {
     assert_eq!((result.first_partition_sequence, result.last_partition_sequence), (0, 2));
     let events = vec![draft("a", ExpectedVersion::Exact(1)), draft("b", ExpectedVersion::Empty)];
     let refused = wait(db.append_events(Transaction::from_drafts(key, key, events).unwrap()));
-    assert!(matches!(refused, Err(AppendError::WrongVersion { .. })));
+    assert_matches!(refused, Err(AppendError::WrongVersion { .. }));
     let partition = db.partition_of_key(key);
     assert_eq!(db.partition_sequence(partition).unwrap(), Some(2));
     let events = wait(db.read_partition(partition, ReadRange::from(0, 10))).unwrap().events;
@@ -489,7 +491,7 @@ fn transaction_is_rejected_if_its_partition_does_not_match_its_partition_key() {
     let events = || [event("user-123", ExpectedVersion::Any, b"a")];
 
     let mismatch = Transaction::new(key, Uuid::nil(), events()).err();
-    assert!(matches!(mismatch, Some(InvalidTransaction::SelectorMismatch { .. })), "{mismatch:?}");
+    assert_matches!(mismatch, Some(InvalidTransaction::SelectorMismatch { .. }));
     let refused = wait(db.append_events(Transaction::new(key, 20_u16, events()).unwrap()));
     let wrong = InvalidTransaction::WrongPartition { partition_key: key, expected: 21, found: 20 };
     let error = refused.unwrap_err();

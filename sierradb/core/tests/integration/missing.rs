@@ -5,6 +5,7 @@
     reason = "a test fails by panicking, in its helpers too"
 )]
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -144,7 +145,7 @@ fn startup_fails_if_the_files_of_a_buckets_only_replica_are_missing() {
         remove_files(&host, |_| true);
         let members = Members { own: 1, voters: [(1, vec![1])].into() };
         let opened = Database::open_replicas(host.boot(), Path::new(DIR), options(), members).await;
-        assert!(matches!(opened, Err(OpenError::Incomplete { bucket_id: 1, .. })));
+        assert_matches!(opened, Err(OpenError::Incomplete { bucket_id: 1, .. }));
     });
 }
 
@@ -155,7 +156,7 @@ fn startup_detects_an_emptied_bucket_even_without_saved_log_end_positions() {
         assert!(host.remove_file(Path::new(DIR).join("ends")));
         remove_files(&host, |_| true);
         let refused = open(&host).await.unwrap_err();
-        assert!(matches!(refused, OpenError::Incomplete { bucket_id: 1, .. }), "{refused}");
+        assert_matches!(refused, OpenError::Incomplete { bucket_id: 1, .. });
     });
 }
 
@@ -168,7 +169,7 @@ fn log_end_positions_are_saved_while_idle_and_survive_a_kill() {
         drop(db);
         host.kill();
         remove_files(&host, |name| name.starts_with("0000000002") || name == "state");
-        assert!(matches!(open(&host).await, Err(OpenError::Incomplete { .. })));
+        assert_matches!(open(&host).await, Err(OpenError::Incomplete { .. }));
     });
 }
 
@@ -255,7 +256,7 @@ fn startup_fails_if_only_the_file_of_log_end_positions_remains() {
             assert!(path.ends_with("ends") || host.remove_file(&path));
         }
         let refused = open(&host).await.unwrap_err();
-        assert!(matches!(refused, OpenError::Emptied { .. }), "{refused}");
+        assert_matches!(refused, OpenError::Emptied { .. });
         host.kill();
         assert!(host.remove_file(Path::new(DIR).join("ends")));
         open(&host).await.unwrap().close().await;

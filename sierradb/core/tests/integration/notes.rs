@@ -2,6 +2,7 @@
 //! stop older releases from opening the database.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -66,7 +67,7 @@ async fn assert_hidden(db: &Database, note: &EventRecord, events: u64) {
         db.partition_sequence(HIDDEN).err(),
         db.watch(HIDDEN).err(),
     ] {
-        assert!(matches!(error, Some(ReadError::NoSuchPartition { last: 3, .. })), "{error:?}");
+        assert_matches!(error, Some(ReadError::NoSuchPartition { last: 3, .. }));
     }
     assert_eq!(db.stats().events(), events);
     assert_eq!(db.stream_count().await.unwrap(), 1);

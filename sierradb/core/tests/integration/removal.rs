@@ -10,6 +10,8 @@ mod offline;
 mod pruning;
 mod world;
 
+use std::assert_matches;
+
 use sierradb::backup::LogPlace;
 use sierradb::removal::Removal;
 use sierradb::{AppendError, ReadError, ReadRange, Transaction};
@@ -208,12 +210,12 @@ fn the_id_of_an_erased_append_is_refused_whatever_the_payload() {
         world.append(single(0, b"1984-02-29")).await;
         assert!(world.events[0].record.extensions.is_empty(), "a reader sees no salt");
         let guess = world.db.append_events(single(0, b"1990-01-01")).await;
-        assert!(matches!(guess, Err(AppendError::Duplicate { .. })));
+        assert_matches!(guess, Err(AppendError::Duplicate { .. }));
         world.remove(Removal::Erase, |_| true).await;
         for _ in 0..2 {
             for payload in [b"1984-02-29", b"1990-01-01"] {
                 let reused = world.db.append_events(single(0, payload)).await;
-                assert!(matches!(reused, Err(AppendError::Duplicate { .. })));
+                assert_matches!(reused, Err(AppendError::Duplicate { .. }));
             }
             world.check_all().await;
         }
@@ -307,7 +309,7 @@ fn reads_fail_if_a_trim_log_record_is_corrupt_and_the_saved_trim_state_is_missin
         world.db.close().await;
         assert!(world.host.remove_file(file("removals")));
         world.restart().await;
-        assert!(matches!(world.db.load_stream(&stream(0)).await, Err(ReadError::Damaged { .. })));
+        assert_matches!(world.db.load_stream(&stream(0)).await, Err(ReadError::Damaged { .. }));
     });
 }
 

@@ -5,6 +5,7 @@
     reason = "a test fails by panicking, in its helpers too"
 )]
 
+use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -148,10 +149,7 @@ fn wrong_partition_key_error_names_the_expected_key_when_the_stream_version_is_c
         assert_eq!(reads(&db, db.stream_version(PARTITION, &stream(0))).await, 0);
         for key in [Uuid::from_u128(2), sierradb_protocol::id::default_partition_key(b"s0")] {
             let refused = db.append_events(event(500, 0, key)).await;
-            assert!(
-                matches!(refused, Err(AppendError::KeyMismatch { expected: KEY, .. })),
-                "{refused:?}"
-            );
+            assert_matches!(refused, Err(AppendError::KeyMismatch { expected: KEY, .. }));
         }
     });
 }
@@ -166,7 +164,7 @@ fn corrupt_merged_index_is_detected_and_rebuilt_without_affecting_reads() {
         for page in 0..sound.len() as u64 / 4096 {
             assert!(host.flip_bit(RUN, page * 4096 + 9, 1));
             let found = problems(&host.boot()).await;
-            assert!(matches!(found[..], [Problem::MergedIndex { .. }]), "{found:?}");
+            assert_matches!(found[..], [Problem::MergedIndex { .. }], "{found:?}");
             let (io, db) = open(&host).await;
             assert_readable(&db, EVENTS).await;
             wait_for_merges(&io).await;

@@ -2,6 +2,7 @@
 //! missing, stale or corrupt.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb::{
@@ -434,16 +435,11 @@ fn corrupt_secondary_index_is_detected_and_rebuilt_without_affecting_searches() 
             for page in 0..intact.len() as u64 / 4096 {
                 assert!(host.flip_bit(&path, page * 4096 + 9, 1));
                 let found = problems(&host).await;
-                assert!(
-                    matches!(&found[..], [Problem::SecondaryIndex { file, .. }] if file == name),
-                    "{found:?}"
-                );
+                assert_matches!(&found[..], [Problem::SecondaryIndex { file, .. }] if file == name,
+                    "{found:?}");
                 let mut store = Store::open(&host, page).await;
                 let refused = store.db.append_events(claim(2, "ada")).await;
-                assert!(
-                    matches!(refused, Err(AppendError::ConditionFailed { sequence: 0, .. })),
-                    "{refused:?}"
-                );
+                assert_matches!(refused, Err(AppendError::ConditionFailed { sequence: 0, .. }));
                 store.check_searches(3).await;
                 store.db.scrub_now();
                 store.wait_for_indexes().await;
@@ -474,7 +470,7 @@ fn secondary_index_file_built_from_another_segment_is_ignored() {
         assert_eq!(problems(&host).await, []);
         let store = Store::open(&host, 3).await;
         let refused = store.db.append_events(claim(2, "ada")).await;
-        assert!(matches!(refused, Err(AppendError::ConditionFailed { .. })));
+        assert_matches!(refused, Err(AppendError::ConditionFailed { .. }));
         assert_eq!(host.mark_hits("secondary.stale"), 1);
     });
 }
@@ -533,7 +529,7 @@ fn active_segment_ignores_a_saved_secondary_index_from_another_database() {
         let store = Store::open(&host, 3).await;
         store.wait_for_indexes().await;
         let refused = store.db.append_events(claim(2, "ada")).await;
-        assert!(matches!(refused, Err(AppendError::ConditionFailed { .. })), "{refused:?}");
+        assert_matches!(refused, Err(AppendError::ConditionFailed { .. }));
         assert_eq!(host.mark_hits("secondary.loaded"), 0);
     });
 }
@@ -551,10 +547,7 @@ fn conditional_write_reports_corruption_only_if_the_corrupt_event_could_match() 
             image.iter().skip(4096).position(|byte| *byte != 0).unwrap() as u64 + 4096;
         assert!(host.flip_bit(&segment, first_frame + 80, 1));
         let refused = store.db.append_events(claim(2, "ada")).await;
-        assert!(
-            matches!(refused, Err(AppendError::Read(ReadError::Damaged { .. }))),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(AppendError::Read(ReadError::Damaged { .. })));
         store.db.append_events(claim(3, "bob")).await.unwrap();
     });
 }

@@ -1,6 +1,7 @@
 //! Tests that a failed write or sync of any segment file, by any task, makes its bucket read-only until a restart.
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ async fn check_stop_on_fault(host: &SimHost, fault: Fault) {
     // This append may race with the detection of the fault.
     append(&db, 1_999).await.ok();
     let refused = append(&db, 2_000).await;
-    assert!(matches!(refused, Err(AppendError::ReadOnly { .. })), "{refused:?}");
+    assert_matches!(refused, Err(AppendError::ReadOnly { .. }));
     assert!(count(&db).await >= stored, "reads go on");
     db.close().await;
     host.kill();
@@ -149,7 +150,7 @@ async fn assert_appends(io: &Io, db: &Database, key: Uuid) {
         let append = |nth| db.begin_append(one_event(key, number(nth), 100));
         let appends = futures_util::future::try_join_all((0..8).map(append));
         let answer = io.timeout(Duration::from_millis(500), appends).await;
-        assert!(matches!(answer, Some(Ok(_))), "batch {batch}: {answer:?}");
+        assert_matches!(answer, Some(Ok(_)), "batch {batch}: {answer:?}");
     }
 }
 
@@ -248,7 +249,7 @@ fn append_times_out_if_its_index_read_hangs() {
         host.inject(Fault::On { op: DiskOp::Read, target, after: 0, fault });
         let begun = host.sim_time();
         let answer = append(&db, 0).await; // the duplicate check must read the first segment
-        assert!(matches!(answer, Err(AppendError::Busy { .. })), "{answer:?}");
+        assert_matches!(answer, Err(AppendError::Busy { .. }));
         let waited = host.sim_time() - begun;
         assert!(waited < options().append_timeout * 2, "answered after {waited:?}");
     });
@@ -274,7 +275,7 @@ fn startup_fails_if_a_rebuilt_index_is_unreadable() {
         // Startup must fail. If it kept segment 2 indexed in memory instead, lookups would treat it as newer than the
         // sealed segment 3.
         let refused = refused.err().unwrap();
-        assert!(matches!(refused, OpenError::Index { segment: 2, .. }), "{refused}");
+        assert_matches!(refused, OpenError::Index { segment: 2, .. });
         assert_eq!(host.mark_hits("recovery.index_rebuilt"), 1);
         let db = open(&host).await;
         assert_eq!(count(&db).await, stored);

@@ -5,6 +5,7 @@
     reason = "a test fails by panicking, in its helpers too"
 )]
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -126,7 +127,7 @@ fn events_recovered_after_a_failed_sync_of_a_reopened_segment_survive_power_loss
             let target = Target::Path(segment(1));
             host.inject(Fault::On { op: DiskOp::Sync, target, after: 0, fault: OpFault::Eio });
             let unknown = db.append_events(one_event(key, stored + 1, 11)).await;
-            assert!(matches!(unknown, Err(AppendError::OutcomeUnknown { .. })), "{unknown:?}");
+            assert_matches!(unknown, Err(AppendError::OutcomeUnknown { .. }));
             host.kill(); // the machine stays up, and with it the page cache
 
             let (_, db) = open(&host).await;

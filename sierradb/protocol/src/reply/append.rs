@@ -212,6 +212,8 @@ impl AppendedEvent {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::error_code::ErrorCode;
     use crate::reply::fields::to_resp2;
@@ -259,7 +261,7 @@ mod tests {
         assert_eq!(Appended::read(&value), Ok(appended));
         assert_eq!(Appended::read(&to_resp2(value)), Ok(appended));
         let refused = Value::Error { code: ErrorCode::WrongVer, text: "no".into() };
-        assert!(matches!(Appended::read(&refused), Err(ReplyError::Refused { .. })));
+        assert_matches!(Appended::read(&refused), Err(ReplyError::Refused { .. }));
     }
 
     #[test]

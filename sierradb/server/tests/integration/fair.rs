@@ -1,5 +1,6 @@
 //! Tests that one connection's backlog does not delay other connections. The server runs on a simulated machine.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -16,7 +17,7 @@ fn append_head(len: usize) -> String {
 
 async fn append(client: &mut SimClient, len: usize) {
     let reply = client.call(&(append_head(len) + &"x".repeat(len))).await;
-    assert!(matches!(reply, Value::Array(_)), "{reply:?}");
+    assert_matches!(reply, Value::Array(_));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! It encodes and parses the protocol itself, so that a bug in the server's codec cannot hide from the tests. [`Client`] panics
 //! on any failure. Tests that expect broken connections use [`connect`], [`request`] and [`read_value`], which it is built on.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
@@ -67,7 +68,7 @@ impl Client {
     #[track_caller]
     pub(crate) fn store(&mut self, line: &str) -> Value {
         let reply = self.call(line);
-        assert!(matches!(reply, Value::Map(_)), "{line}: {reply:?}");
+        assert_matches!(reply, Value::Map(_), "{line}: {reply:?}");
         reply
     }
 
@@ -113,7 +114,7 @@ impl Client {
     /// Sends bytes, and tolerates that the server closes the connection meanwhile.
     pub(crate) fn raw_until_closed(&mut self, bytes: &[u8]) {
         if let Err(error) = self.reader.get_mut().write_all(bytes) {
-            assert!(matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset));
+            assert_matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
         }
     }
 

@@ -7,6 +7,7 @@ mod network;
 mod snapshots;
 mod workers;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -109,7 +110,7 @@ async fn a_transaction_is_invalid_after_its_decision() {
         async { Ok::<_, Error>(()) }
     };
     store.transact(None, keep).await.unwrap();
-    assert!(matches!(kept.unwrap().append("a", [Shop::Paid(1)]), Err(Error::Invalid { .. })));
+    assert_matches!(kept.unwrap().append("a", [Shop::Paid(1)]), Err(Error::Invalid { .. }));
 }
 
 #[tokio::test]
@@ -124,7 +125,7 @@ async fn a_cancelled_read_loses_nothing_and_close_ends_a_waiting_one() {
     let waiting = tokio::spawn(async move { reader.next().await });
     tokio::time::sleep(moment).await;
     store.close().await.unwrap();
-    assert!(matches!(waiting.await.unwrap(), Err(Error::Closed { .. })));
+    assert_matches!(waiting.await.unwrap(), Err(Error::Closed { .. }));
 }
 
 #[tokio::test]
@@ -138,7 +139,7 @@ async fn a_failed_or_panicking_handler_reports_no_message() {
     });
     for stream in ["panics", "fails"] {
         let receipt = store.append(stream, [Shop::Paid(1)], Any, None).await.unwrap();
-        assert!(matches!(group.wait(&receipt, PATIENCE).await, Err(Error::Parked { .. })));
+        assert_matches!(group.wait(&receipt, PATIENCE).await, Err(Error::Parked { .. }));
     }
     let reasons: Vec<_> = group.parked().await.unwrap().into_iter().map(|it| it.reason).collect();
     assert_eq!(reasons, [std::any::type_name::<std::fmt::Error>(), "panic"]);
@@ -155,7 +156,7 @@ fn a_blocking_handler_can_use_the_store_and_stop_its_worker() {
     let handler = move |_| {
         let worker = own_slot.lock().unwrap().take().unwrap();
         worker.stop()?;
-        assert!(matches!(worker.join(), Err(Error::Invalid { .. })));
+        assert_matches!(worker.join(), Err(Error::Invalid { .. }));
         own_store.transact(None, |tx| tx.append("b", [Shop::Paid(tx.load(&TOTAL, "a")?)]))?;
         Ok(())
     };
@@ -230,7 +231,7 @@ fn a_repeated_append_compares_data_instead_of_bytes() {
     store.call("EWRITE id EVENT a Picked PAYLOAD [2,1]".split(' ')).unwrap();
     let append = |items: [u32; 2]| store.append("a", [Shop::Picked(items.into())], Any, Some("id"));
     assert!(append([1, 2]).unwrap().repeated);
-    assert!(matches!(append([1, 3]), Err(Error::DuplicateId { .. })));
+    assert_matches!(append([1, 3]), Err(Error::DuplicateId { .. }));
 }
 
 #[test]
@@ -252,7 +253,7 @@ fn events_and_snapshots_can_have_another_format() {
     );
     let server = start();
     let store = blocking::Store::connect_with(Options::new([server.address()]), Binary).unwrap();
-    assert!(matches!(store.append("a", [1, 200], Any, None), Err(Error::Invalid { .. })));
+    assert_matches!(store.append("a", [1, 200], Any, None), Err(Error::Invalid { .. }));
     store.append("a", [2; 100], Any, None).unwrap();
     assert_eq!(store.load(&sum, "a").unwrap().state, 200);
     store.admin().trim("a", 100).unwrap();
@@ -299,7 +300,7 @@ fn an_admin_manages_retention_rules_and_inspects_the_cluster() {
         store.append("a", [Shop::Paid(1)], Any, None).unwrap();
     }
     assert_eq!(admin.estimate_retention(rule.clone().count(1)).unwrap().events, 2);
-    assert!(matches!(admin.delete_retention("a"), Err(Error::NotFound { .. })));
+    assert_matches!(admin.delete_retention("a"), Err(Error::NotFound { .. }));
     admin.trim("a", 1).unwrap();
     let removals = [blocking::Admin::delete_retention, blocking::Admin::undo_retention];
     for (remove, events) in removals.into_iter().zip([2, 3]) {
@@ -318,7 +319,7 @@ fn an_admin_manages_retention_rules_and_inspects_the_cluster() {
     assert_eq!(buckets.iter().map(|it| it.partitions.len()).sum::<usize>(), 1);
     admin.transfer_leader(0, status.node_id).unwrap();
     assert_eq!(admin.leaders().unwrap()[0].leader, Some(status.node_id));
-    assert!(matches!(admin.transfer_leader(0, 9), Err(Error::Invalid { .. })));
+    assert_matches!(admin.transfer_leader(0, 9), Err(Error::Invalid { .. }));
 }
 
 /// The console turns on the client's feature `tls`.
@@ -346,13 +347,13 @@ fn a_store_checks_the_certificate_of_the_server_and_presents_its_own() {
         blocking::Store::<Shop>::connect_with(options, Json).map(|it| format!("{it:?}"))
     };
     assert!(!connect("", &own.cert).unwrap().contains("word"));
-    assert!(matches!(connect("", &client.cert), Err(Error::Denied { .. })));
-    assert!(matches!(connect("redis://", &own.cert), Err(Error::Invalid { .. })));
+    assert_matches!(connect("", &client.cert), Err(Error::Denied { .. }));
+    assert_matches!(connect("redis://", &own.cert), Err(Error::Invalid { .. }));
     let stranger = Options::new([server.address()])
         .trust(own.cert.pem())
         .certificate(own.cert.pem(), own.signing_key.serialize_pem());
     let error = blocking::Store::<Shop>::connect_with(stranger, Json).unwrap_err();
-    assert!(matches!(error, Error::Denied { code: None, .. }), "{error}");
+    assert_matches!(error, Error::Denied { code: None, .. });
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -102,7 +104,7 @@ fn an_outgoing_leader_transfers_leadership_and_is_then_removed_by_the_new_leader
 fn a_second_node_stays_a_learner_until_a_third_joins() {
     let mut bucket = Bucket::of(&[1], &[]);
     assert_eq!(bucket.settle(&[1, 2], 1), "AddLearner 2");
-    assert!(matches!(bucket.verdict(&[1, 2], 1), Decision::Learning(_)));
+    assert_matches!(bucket.verdict(&[1, 2], 1), Decision::Learning(_));
     assert_eq!(bucket.settle(&[1, 2, 3], 3), "AddLearner 3, Promote 2, Promote 3, Confirm 3");
     assert_eq!(Bucket::of(&[1], &[]).settle(&[1, 2], 2), "AddLearner 2, Promote 2, Confirm 2");
 }
@@ -121,7 +123,7 @@ fn membership_changes_wait_until_a_majority_of_voters_is_caught_up() {
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "AddLearner 4, Promote 4, Remove 3, Confirm 3");
     let mut bucket = Bucket { slow: vec![2], ..Bucket::of(&[1, 2, 3], &[3]) };
     assert_eq!(bucket.settle(&[1, 2, 4], 3), "");
-    assert!(matches!(bucket.verdict(&[1, 2, 4], 3), Decision::AwaitsMajority(_)));
+    assert_matches!(bucket.verdict(&[1, 2, 4], 3), Decision::AwaitsMajority(_));
 }
 
 #[test]

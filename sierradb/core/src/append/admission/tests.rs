@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use sierradb_protocol::{EventName, ExpectedVersion, StreamId};
@@ -82,7 +84,7 @@ fn a_bucket_that_turns_read_only_commits_written_entries_and_rejects_other_appen
     let mut applied = Vec::new();
     admission.take_committed(2, &mut applied);
     with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
-    assert!(matches!(written.now_or_never(), Some(Ok(_))));
+    assert_matches!(written.now_or_never(), Some(Ok(_)));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
     with_replies(|answers| admission.reject_unwritten(start(2), full, answers));
     assert!(is_refused(taken) && is_refused(planned) && is_refused(held));
@@ -111,10 +113,10 @@ fn a_closing_bucket_still_rejects_appends_after_its_disk_fills_and_is_freed() {
     with_replies(|answers| admission.close(answers));
     let full = Health::Full { free_bytes: 0, needed_bytes: 1 };
     with_replies(|answers| admission.reject_unwritten(start(1), full, answers));
-    assert!(matches!(taken.now_or_never(), Some(Err(AppendError::Closing))));
+    assert_matches!(taken.now_or_never(), Some(Err(AppendError::Closing)));
     admission.set_space_health(Health::Serving);
     let late = submit(&mut admission, 12, ExpectedVersion::Any);
-    assert!(matches!(late.now_or_never(), Some(Err(AppendError::Closing))));
+    assert_matches!(late.now_or_never(), Some(Err(AppendError::Closing)));
 }
 
 fn commit(admission: &mut Admission, index: u64) {
@@ -157,7 +159,7 @@ fn a_retry_of_a_just_committed_entry_waits_until_the_entry_is_indexed() {
     });
     assert_eq!((admission.waiting_count(), admission.take_lookups(2).len()), (1, 0));
     with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
-    assert!(matches!(first.now_or_never(), Some(Ok(_))));
+    assert_matches!(first.now_or_never(), Some(Ok(_)));
     with_replies(|answers| {
         admission.replan_waiting(&view, 0, answers);
     });
@@ -190,9 +192,9 @@ fn entries_synced_before_a_disk_failure_are_still_acknowledged() {
     admission.take_committed(2, &mut applied);
     with_replies(|answers| admission.poison("a sync failed", Mono(0), answers));
     with_replies(|answers| admission.release_applied(&applied, PLACE.segment, answers));
-    assert!(matches!(first.now_or_never(), Some(Ok(_))));
-    assert!(matches!(retry.now_or_never(), Some(Ok(AppendResult { duplicate: true, .. }))));
-    assert!(matches!(second.now_or_never(), Some(Err(AppendError::OutcomeUnknown { .. }))));
+    assert_matches!(first.now_or_never(), Some(Ok(_)));
+    assert_matches!(retry.now_or_never(), Some(Ok(AppendResult { duplicate: true, .. })));
+    assert_matches!(second.now_or_never(), Some(Err(AppendError::OutcomeUnknown { .. })));
 }
 
 #[test]
@@ -205,8 +207,8 @@ fn a_rolled_back_append_stays_rejected_when_its_log_index_is_reused() {
     let stored = submit(&mut admission, 12, ExpectedVersion::Any);
     assert_eq!(take(&mut admission), 1);
     commit(&mut admission, 2);
-    assert!(matches!(stored.now_or_never(), Some(Ok(_))));
-    assert!(matches!(refused.now_or_never(), Some(Err(AppendError::DiskFull { .. }))));
+    assert_matches!(stored.now_or_never(), Some(Ok(_)));
+    assert_matches!(refused.now_or_never(), Some(Err(AppendError::DiskFull { .. })));
 }
 
 #[test]
@@ -242,10 +244,10 @@ fn a_pending_append_does_not_retain_the_receive_buffer() {
     assert_eq!((take(&mut admission), admission.waiting_count()), (2, 1));
     commit(&mut admission, 3);
     let answers = pending.into_iter().map(FutureExt::now_or_never).collect::<Vec<_>>();
-    assert!(matches!(
+    assert_matches!(
         answers.as_slice(),
         [Some(Ok(_)), Some(Err(AppendError::WrongVersion { .. })), Some(Ok(_)), None]
-    ));
+    );
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use sierradb_protocol::{CurrentVersion, ExpectedVersion};
 
 use super::super::testing::{FakeView, PLACE, key};
@@ -129,7 +131,7 @@ fn a_conflict_with_committed_events_is_rejected_immediately() {
         assert_eq!(current, CurrentVersion::Current(2), "what is in flight is not shown");
     }
     let verdict = bench.plan(key(2), &[ExpectedVersion::Any]);
-    assert!(matches!(verdict, Err(PlanOutcome::Reply(Err(AppendError::KeyMismatch { .. })))));
+    assert_matches!(verdict, Err(PlanOutcome::Reply(Err(AppendError::KeyMismatch { .. }))));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //!
 //! The test backup has four segments of 6, 6, 6 and 2 events, and snapshots after 8 and 20 events.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use sierradb_io::sim::{SimConfig, run_with};
@@ -116,9 +117,7 @@ fn backups_fail_while_the_same_frame_is_corrupt_in_the_backup_and_the_source() {
         host.flip_bit(at_origin, 9_000, 1);
         for _ in 0..3 {
             let error = run_into(&io, &database, "/mirror").await.unwrap_err();
-            assert!(
-                matches!(&error, BackupError::Damaged { cause, .. } if cause.contains(SEGMENT))
-            );
+            assert_matches!(&error, BackupError::Damaged { cause, .. } if cause.contains(SEGMENT));
         }
         // Move the source's corruption to a different frame than the backup's. The repair can then combine the intact
         // frames of both copies.
@@ -139,7 +138,7 @@ fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
         assert_eq!(found.corrupt[0].path, Path::new("/mirror/backup"));
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         let (_, reports) = back_up_with_reports(&io, &database).await;
-        assert!(matches!(reports[0], Report::SpareCatalogUsed(_)), "{reports:?}");
+        assert_matches!(reports[0], Report::SpareCatalogUsed(_), "{reports:?}");
         assert_eq!(inspected(&io).await.corrupt, []);
     });
 }
@@ -149,7 +148,7 @@ fn a_corrupt_catalog_is_replaced_from_its_spare_copy() {
 async fn restored_with_holes(io: &Io, snapshot: &Snapshot) -> Result<(Vec<u64>, u64), BackupError> {
     let dir = Path::new("/new");
     let refused = restored(io, "/new", Some(snapshot.time_ms)).await;
-    assert!(matches!(refused, Err(BackupError::Damaged { .. })), "{refused:?}");
+    assert_matches!(refused, Err(BackupError::Damaged { .. }));
     let how = RestoreOptions {
         until_ms: Some(snapshot.time_ms),
         accept_holes: true,

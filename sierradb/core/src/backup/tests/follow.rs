@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_io::Shutdown;
@@ -74,7 +75,7 @@ fn no_database_opens_in_the_target_of_a_restore_that_was_interrupted_in_its_sear
             _ = restore_from(&io, Location::Directory(Path::new(MIRROR)), target, options, on_report) => panic!(),
         }
         let opened = Database::open_with(io.clone(), target, super::options()).await;
-        assert!(matches!(opened, Err(OpenError::Restoring { .. })));
+        assert_matches!(opened, Err(OpenError::Restoring { .. }));
         assert_eq!(restored_at(&io, "/new/data", at).await.unwrap().snapshot.events, [20, 0]);
     });
 }
@@ -131,7 +132,7 @@ fn a_time_after_a_clock_was_ahead_is_refused_and_erasures_keep_their_real_time()
             run_into(&io, &database, MIRROR).await.unwrap();
 
             let error = restored_at(&io, "/time", RestorePoint::TimeMs(time_ms)).await.unwrap_err();
-            assert!(matches!(error, BackupError::Point { cause: PointError::ClockAhead, .. }));
+            assert_matches!(error, BackupError::Point { cause: PointError::ClockAhead, .. });
             let earlier = restored_at(&io, "/earlier", RestorePoint::TimeMs(before.time_ms)).await;
             assert_eq!(earlier.unwrap().snapshot.events, [20, 0]);
             let last = RestorePoint::Position(positions(&database).await[24]);

@@ -1,5 +1,6 @@
 //! Backups and restores that are killed, or lose power.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_io::sim::{CrashKind, CrashPoint};
@@ -36,7 +37,7 @@ fn a_first_backup_finishes_despite_repeated_power_loss() {
         while !run_briefly(&io, &database).await {
             assert!(runs < 6, "each run starts from nothing");
             let unfinished = restored(&io, "/new", None).await;
-            assert!(matches!(unfinished, Err(BackupError::NoBackup { .. })), "{unfinished:?}");
+            assert_matches!(unfinished, Err(BackupError::NoBackup { .. }));
             host.power_loss();
             io = host.boot();
             database = open(&io, "/data").await.unwrap();
@@ -100,7 +101,7 @@ async fn interrupt_restore(host: SimHost, operation: u64, kind: CrashKind) -> u6
                 assert_eq!(database.count_events(0).unwrap(), 1, "{case}: {entries:?}");
                 database.close().await;
             }
-            Err(error) => assert!(matches!(error, OpenError::Restoring { .. }), "{case}: {error}"),
+            Err(error) => assert_matches!(error, OpenError::Restoring { .. }, "{case}: {error}"),
         }
     }
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
@@ -148,7 +149,7 @@ fn a_restore_does_not_mistake_a_used_database_for_an_interrupted_restore() {
         let used = open(&io, "/new").await.unwrap();
         append(&used, 100..101).await;
         used.close().await;
-        assert!(matches!(restored(&io, "/new", None).await, Err(BackupError::NotEmpty { .. })));
+        assert_matches!(restored(&io, "/new", None).await, Err(BackupError::NotEmpty { .. }));
         assert_eq!(open(&io, "/new").await.unwrap().count_events(0).unwrap(), 21);
     });
 }

@@ -1,5 +1,7 @@
 //! Restores with more buckets.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use sierradb_io::sim::{CrashKind, CrashPoint};
 
@@ -165,7 +167,7 @@ fn impossible_counts_unknown_notes_and_corruption_are_refused() {
         assert!(refusal(&io, 4, usual).await.contains("'shredded' in 'removals'"));
         host.flip_bit("/mirror/buckets/00000/0000000001.seg", 20_000, 1);
         assert!(refusal(&io, 4, usual).await.contains("is corrupt"));
-        assert!(matches!(open(&io, "/new", 4).await, Err(OpenError::Restoring { .. })));
+        assert_matches!(open(&io, "/new", 4).await, Err(OpenError::Restoring { .. }));
     });
 }
 
@@ -211,13 +213,13 @@ fn a_split_can_be_repeated_after_a_full_disk_or_a_power_loss() {
         run_into(&io, &database, "/mirror").await.unwrap();
         database.close().await;
         host.inject(Fault::Fill { free_bytes: 50_000 });
-        assert!(matches!(split(&io, "/new", 8, usual).await, Err(BackupError::Disk(_))));
+        assert_matches!(split(&io, "/new", 8, usual).await, Err(BackupError::Disk(_)));
         host.clear_faults();
         for operation in (10..200).step_by(17) {
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Power);
             assert!(host.until_crash(split(&io, "/new", 8, usual)).await.is_none());
             io = host.boot();
-            assert!(matches!(open(&io, "/new", 8).await, Err(OpenError::Restoring { .. })));
+            assert_matches!(open(&io, "/new", 8).await, Err(OpenError::Restoring { .. }));
         }
         split(&io, "/new", 4, usual).await.unwrap();
         host.power_loss();

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -89,10 +91,10 @@ fn extension_values_with_invalid_length_or_utf8_are_rejected() {
         Extension::Encryption { algorithm: 1, key_version: 1, nonce: long },
     ] {
         let refused = insert(&Bytes::new(), &extension);
-        assert!(matches!(refused, Err(ExtensionError::Length { .. })), "{extension:?}");
+        assert_matches!(refused, Err(ExtensionError::Length { .. }), "{extension:?}");
     }
     let short_id = raw(TRANSACTION_ID, b"short");
-    assert!(matches!(transaction_id(&short_id), Err(ExtensionError::Length { len: 5, .. })));
+    assert_matches!(transaction_id(&short_id), Err(ExtensionError::Length { len: 5, .. }));
     assert_eq!(decode(&raw(TAG, &[0xff]).into()), Err(ExtensionError::TagText));
 }
 
@@ -138,7 +140,7 @@ fn unsorted_extensions_are_rejected() {
     let order = ExtensionError::Order { previous: CAUSATION_ID, kind: CORRELATION_ID };
     assert_eq!(check_readable(&swapped), Err(order));
     let doubled = [raw(TAG, b"x"), raw(TAG, b"x")].concat();
-    assert!(matches!(check_readable(&doubled), Err(ExtensionError::Order { .. })));
+    assert_matches!(check_readable(&doubled), Err(ExtensionError::Order { .. }));
 }
 
 #[test]
@@ -149,7 +151,7 @@ fn the_total_size_of_extensions_is_limited() {
     let refused = ExtensionError::TooLong { len: MAX_EXTENSIONS_LEN + 5 };
     assert_eq!(insert(&filler.into(), &tag), Err(refused));
     let longer = Bytes::from(vec![0; MAX_EXTENSIONS_LEN + 1]);
-    assert!(matches!(check_writable(&longer, 0), Err(ExtensionError::TooLong { .. })));
+    assert_matches!(check_writable(&longer, 0), Err(ExtensionError::TooLong { .. }));
 }
 
 proptest! {

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use sierradb_protocol::id::default_partition_key;
@@ -175,8 +177,8 @@ fn a_stream_declared_twice_in_one_frame_is_rejected() {
 
 #[test]
 fn zero_padding_does_not_decode_as_a_delta() {
-    assert!(matches!(Delta::decode(&[0; 4_096]), Err(DeltaError::Checksum { .. })));
-    assert!(matches!(Delta::decode(&[]), Err(DeltaError::Short { needed: 28, available: 0 })));
+    assert_matches!(Delta::decode(&[0; 4_096]), Err(DeltaError::Checksum { .. }));
+    assert_matches!(Delta::decode(&[]), Err(DeltaError::Short { needed: 28, available: 0 }));
 }
 
 #[test]

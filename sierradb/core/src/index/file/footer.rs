@@ -224,6 +224,8 @@ const _: () = assert!(304 <= PAGE_LEN - 8);
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::super::page::PageWriter;
@@ -323,7 +325,7 @@ mod tests {
         assert_eq!(refused(|f| f.sections[4].entries = 1), large);
         assert_eq!(refused(|f| f.sections[5].entries = 11), content("invalid filter parameters"));
         let page = page_of(&sample());
-        assert!(matches!(Footer::decode(&page, 5), Err(FooterError::Page(_))));
+        assert_matches!(Footer::decode(&page, 5), Err(FooterError::Page(_)));
     }
 
     #[test]

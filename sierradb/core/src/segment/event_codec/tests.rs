@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::super::frame::{self, FramePosition, LogEntry};
@@ -122,7 +124,7 @@ fn truncated_body_yields_one_error_and_ends_the_iteration() {
         let frame = frame_of(whole.slice(..len), 2);
         let read: Vec<_> = decode_transaction(&frame).unwrap().events().collect();
         assert_eq!(read.len(), 1, "{len} bytes");
-        assert!(matches!(read[0], Err(EventError::Short { position: 0, .. })));
+        assert_matches!(read[0], Err(EventError::Short { position: 0, .. }));
     }
     let frame = frame_of(whole.slice(..23), 1);
     assert_eq!(decode_transaction(&frame), Err(EventError::Header { available: 23 }));

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::super::frame::{self, Frame, FrameKind, LogEntry};
@@ -123,7 +125,7 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
     assert_eq!(outcome, Err(LinkError::Index { expected: 2, found: 3 }));
     reader.try_advance(&first.header, first.offset).unwrap();
     let outcome = reader.try_advance(&first.header, first.offset);
-    assert!(matches!(outcome, Err(LinkError::Index { expected: 3, found: 2 })));
+    assert_matches!(outcome, Err(LinkError::Index { expected: 3, found: 2 }));
     reader.try_advance(&second.header, second.offset).unwrap();
     assert_eq!(reader, writer);
 
@@ -137,7 +139,7 @@ fn segment_rejects_frames_that_do_not_continue_its_log() {
     assert_eq!(outcome, Err(expected));
     let small = SegmentHeader { segment_size_bytes: 4100, ..*before.header() };
     let outcome = ActiveSegment::new(small).try_advance(&first.header, first.offset);
-    assert!(matches!(outcome, Err(LinkError::Place { .. })));
+    assert_matches!(outcome, Err(LinkError::Place { .. }));
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -113,8 +115,8 @@ fn unsupported_header_fields_are_rejected_with_specific_errors() {
     assert_eq!(refused(|b| b[61] = 8), FrameError::Mask { found: 8 });
     assert_eq!(refused(|b| b[60] = 1), FrameError::Codec { codec: 1, raw_len: 0 });
     assert_eq!(refused(|b| b[48] = 0), FrameError::Term { index: 7 });
-    assert!(matches!(refused(|b| b[22] = 0), FrameError::Events { event_count: 0, .. }));
-    assert!(matches!(refused(|b| b[62] = 1), FrameError::Events { kind: FrameKind::NoOp, .. }));
+    assert_matches!(refused(|b| b[22] = 0), FrameError::Events { event_count: 0, .. });
+    assert_matches!(refused(|b| b[62] = 1), FrameError::Events { kind: FrameKind::NoOp, .. });
 }
 
 #[test]
@@ -131,7 +133,7 @@ fn truncated_frame_reports_the_needed_length() {
 fn corrupt_padding_is_detected() {
     let mut bytes = encode(&entry(b"body"), place(8));
     bytes[68] ^= 1;
-    assert!(matches!(decode(bytes.into(), 8), Err(FrameError::Pad { .. })));
+    assert_matches!(decode(bytes.into(), 8), Err(FrameError::Pad { .. }));
 }
 
 fn any_body() -> impl Strategy<Value = Vec<u8>> {

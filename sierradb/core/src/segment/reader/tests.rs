@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -162,7 +164,7 @@ fn frame_from_another_log_fails_the_checksum_chain_check() {
     log.bytes.extend_from_slice(&other.bytes[at..]);
     let (frames, bad) = read_all(&mut reader(log.bytes, start));
     assert_eq!(frames.len(), 1);
-    assert!(matches!(bad.unwrap().cause, BadFrameCause::Link(LinkError::Chain { .. })));
+    assert_matches!(bad.unwrap().cause, BadFrameCause::Link(LinkError::Chain { .. }));
 }
 
 #[test]
@@ -172,10 +174,10 @@ fn disk_failure_is_reported_as_a_disk_error_not_as_corruption() {
     let broken: Arc<dyn File> = Arc::new(memory);
     let segment = TestSegment::first(1 << 20).segment;
     let mut reader = poll_once(FrameReader::open(Arc::clone(&broken), segment)).unwrap();
-    assert!(matches!(poll_once(reader.next()), Err(ScanError::Disk(_))));
-    assert!(matches!(poll_once(read_frame(broken.as_ref(), 4096)), Err(ReadFrameError::Disk(_))));
+    assert_matches!(poll_once(reader.next()), Err(ScanError::Disk(_)));
+    assert_matches!(poll_once(read_frame(broken.as_ref(), 4096)), Err(ReadFrameError::Disk(_)));
     let header = poll_once(read_segment_header(broken.as_ref()));
-    assert!(matches!(header, Err(ReadHeaderError::Disk(_))));
+    assert_matches!(header, Err(ReadHeaderError::Disk(_)));
 }
 
 #[test]
@@ -203,10 +205,7 @@ fn single_frames_are_read_at_their_offsets() {
         assert_eq!(poll_once(read_frame(bytes.as_ref(), frame.offset)).as_ref(), Ok(frame));
     }
     let wrong = poll_once(read_frame(bytes.as_ref(), FIRST_FRAME_OFFSET + 8)).unwrap_err();
-    assert!(matches!(
-        wrong,
-        ReadFrameError::Frame { offset: 4104, cause: FrameError::Magic { .. } }
-    ));
+    assert_matches!(wrong, ReadFrameError::Frame { offset: 4104, cause: FrameError::Magic { .. } });
 }
 
 proptest! {

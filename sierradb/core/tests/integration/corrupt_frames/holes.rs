@@ -1,6 +1,7 @@
 //! Tests that repairing a hole (an unreadable range of a log) keeps all readable events, with their sequences and
 //! versions.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -352,7 +353,7 @@ async fn repaired_until_power_is_lost(host: SimHost, point: CrashPoint, segments
             assert_eq!(again, loss, "{point:?}");
             accept_hole(&io, dir, &again).await.unwrap();
         }
-        Err(error) => assert!(matches!(error, RepairError::LogSound { .. }), "{error}"),
+        Err(error) => assert_matches!(error, RepairError::LogSound { .. }),
     }
     let (_, db) = open(&host).await;
     let after = db.read_partition(PARTITION, ReadRange::from(0, 200)).await.unwrap().events;

@@ -1,5 +1,7 @@
 //! Tests of the offline repairs with corrupt indexes, manifests and markers.
 
+use std::assert_matches;
+
 use sierradb::OpenError;
 use sierradb::repair::{find_manifest, finish_repair, rebuild_manifest};
 use sierradb_io::sim::{CrashKind, CrashPoint, MetadataOrder, SimConfig, run_with};
@@ -58,8 +60,8 @@ fn a_corrupt_repair_marker_keeps_the_database_closed() {
         db.close().await;
         host.put_file(segment(1).with_file_name("replacing"), &[7; 32]);
         let finished = finish_repair(&io, dir, 0).await;
-        assert!(matches!(finished, Err(RepairError::Interrupted { .. })), "{finished:?}");
+        assert_matches!(finished, Err(RepairError::Interrupted { .. }));
         let error = Database::open_with(io, dir, no_reserve_options()).await.err();
-        assert!(matches!(error, Some(OpenError::Repairing { .. })), "{error:?}");
+        assert_matches!(error, Some(OpenError::Repairing { .. }));
     });
 }

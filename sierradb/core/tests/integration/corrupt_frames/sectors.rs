@@ -1,5 +1,7 @@
 //! Tests for unreadable sectors in the data that startup must read.
 
+use std::assert_matches;
+
 use super::*;
 use crate::support::verify_dir;
 
@@ -150,7 +152,7 @@ fn log_whose_only_page_of_frames_is_unreadable_can_be_truncated() {
         break_sector(&host, 4_096);
         let (_, db) = open(&host).await;
         let refused = db.append_events(transaction(2)).await;
-        assert!(matches!(refused, Err(AppendError::ReadOnly { .. })));
+        assert_matches!(refused, Err(AppendError::ReadOnly { .. }));
         db.close().await;
         let io = host.boot();
         let loss = find_tail_loss(&io, Path::new(DIR), 0).await.unwrap();

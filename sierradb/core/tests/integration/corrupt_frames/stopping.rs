@@ -1,5 +1,7 @@
 //! Tests how appends behave when a segment cannot be sealed.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -101,7 +103,7 @@ fn append_being_synced_when_a_seal_fails_is_acknowledged() {
                 other => break other,
             }
         };
-        assert!(matches!(refusal, Some(Err(AppendError::ReadOnly { .. }))), "{refusal:?}");
+        assert_matches!(refusal, Some(Err(AppendError::ReadOnly { .. })));
         assert_eq!(u64::try_from(frames(&host, 1).len()).unwrap() + 1, stored, "one in segment 2");
         assert_eq!(scan(&db, stored).await, ((0..stored).collect(), vec![]));
         db.close().await;

@@ -1,5 +1,6 @@
 //! A lack of file descriptors delays the work on sealed segments, and is never taken for corruption.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb::removal::Removal;
@@ -58,9 +59,6 @@ fn an_erasure_stays_pending_until_its_segment_can_be_opened() {
 fn a_read_that_cannot_open_an_index_fails_with_the_disk_error() {
     without_descriptors("0000000001.idx", async |world| {
         let error = world.db.read_partition(PARTITION, ReadRange::from(5, 1)).await.unwrap_err();
-        assert!(
-            matches!(&error, ReadError::Disk { source, .. } if source.lacks_handles()),
-            "{error}"
-        );
+        assert_matches!(&error, ReadError::Disk { source, .. } if source.lacks_handles());
     });
 }

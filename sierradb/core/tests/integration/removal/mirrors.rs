@@ -1,5 +1,6 @@
 //! Erasure and compaction in backups and restores.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -229,7 +230,7 @@ fn backup_skips_unaffected_segments_when_applying_later_erasures() {
         }
         // The second erasure needs 3 scans: the last segment twice (for tombstones and for erased events), and the
         // first segment, which contains the erased event.
-        assert!(matches!(searched[..], [7..=12, 3, 4]), "{searched:?}");
+        assert_matches!(searched[..], [7..=12, 3, 4], "{searched:?}");
         world.fill(1).await;
         assert_eq!(back_up(&world).await.searched, 0);
     });
@@ -464,7 +465,7 @@ fn format_upgrade_during_a_backup_does_not_delay_saving_its_progress() {
         world.restart().await;
         assert!(catalog(&world).starts_with("format = 2\n"));
         let reports = run_backup(&world, world.db.clone(), Pace::default()).await;
-        assert!(matches!(reports[0], Report::Resumed { .. }), "{reports:?}");
+        assert_matches!(reports[0], Report::Resumed { .. }, "{reports:?}");
         check_mirror(&world).await;
     });
 }

@@ -1,5 +1,6 @@
 //! Backups in object storage.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
@@ -164,7 +165,7 @@ fn a_superseded_run_deletes_its_uploads() {
         assert!(world.io.timeout(Duration::from_millis(100), &mut slow).await.is_none());
         store.back_up(&world, None).await;
         let listed = store.pieces();
-        assert!(matches!(slow.await, Err(BackupError::Superseded { .. })));
+        assert_matches!(slow.await, Err(BackupError::Superseded { .. }));
         assert_eq!(store.pieces(), listed);
     });
 }

@@ -1,5 +1,6 @@
 //! Verification, dumps, exports and repairs of directories with removed events.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::path::Path;
 
@@ -162,7 +163,7 @@ fn repair_completes_an_interrupted_erasure_without_changing_frame_headers() {
         world.host.flip_bit(segment(1), offset + 24, 0);
         fill_holes(&world).await;
         let mut after = dump(&world, 1).await;
-        assert!(matches!(after.remove(1), DumpItem::Compacted { .. }));
+        assert_matches!(after.remove(1), DumpItem::Compacted { .. });
         assert_eq!(after, before);
         reopen(&mut world).await;
         assert!(!world.is_redacted().await, "the old segments are still there");
@@ -183,7 +184,7 @@ fn corrupt_compacted_block_can_be_repaired_with_placeholders_or_by_truncation() 
             world.fill(30).await;
             trim_most(&mut world).await;
             world.close_and_verify().await;
-            assert!(matches!(dump(&world, 2).await[1], DumpItem::Compacted { .. }));
+            assert_matches!(dump(&world, 2).await[1], DumpItem::Compacted { .. });
             world.host.flip_bit(segment(2), 4200, 0);
             let mut next = world.events.len() as u64;
             if is_cut {

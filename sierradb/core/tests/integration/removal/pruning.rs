@@ -1,5 +1,6 @@
 //! Backups that keep only recent snapshots.
 
+use std::assert_matches;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
@@ -79,9 +80,7 @@ fn pruning_reports_its_work_and_the_next_run_repeats_none_of_it() {
         assert!(size_of(&world, MIRROR) < before / 2);
         let removed =
             reports.iter().position(|it| *it == Report::SnapshotsRemoved { snapshots: 1 }).unwrap();
-        assert!(
-            matches!(reports[removed + 1], Report::Verifying { bytes, total_bytes } if 0 < bytes && bytes < total_bytes)
-        );
+        assert_matches!(reports[removed + 1], Report::Verifying { bytes, total_bytes } if 0 < bytes && bytes < total_bytes);
         assert_eq!(pruned_segments(&reports), compacted(&world, MIRROR).len());
         for has_new_events in [false, true] {
             if has_new_events {
@@ -155,7 +154,7 @@ fn a_restore_fails_if_its_snapshot_is_pruned_meanwhile() {
             panic!("no progress")
         };
         back_up(&world, ONLY_NEWEST).await;
-        assert!(matches!(restore.await, Err(BackupError::Pruned { .. })));
+        assert_matches!(restore.await, Err(BackupError::Pruned { .. }));
     });
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -38,10 +40,10 @@ fn documented_read_examples_parse() {
         other => panic!("{other:?}"),
     }
     for line in ["ESVER user-123", "ESVER my-stream"] {
-        assert!(matches!(parsed(line), Command::ESVer(ESVer { partition_key: None, .. })));
+        assert_matches!(parsed(line), Command::ESVer(ESVer { partition_key: None, .. }));
     }
     let line = format!("ESVER my-stream PARTITION_KEY {KEY}");
-    assert!(matches!(parsed(&line), Command::ESVer(ESVer { partition_key: Some(_), .. })));
+    assert_matches!(parsed(&line), Command::ESVer(ESVer { partition_key: Some(_), .. }));
     assert_eq!(parsed("EPSEQ 42"), Command::EPSeq(EPSeq { partition: 42.into() }));
     assert_eq!(parsed(&format!("EPSEQ {KEY}")), Command::EPSeq(EPSeq { partition: key.into() }));
 }

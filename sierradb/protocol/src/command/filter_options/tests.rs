@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -117,7 +119,7 @@ fn invalid_filter_is_rejected_with_a_specific_error() {
     let mut request = words("EALL 0 NAME");
     request.push(Bytes::from_static(b"\xff"));
     let error = Command::from_args(&request);
-    assert!(matches!(error, Err(ParseError::Filter(FilterError::Value { word: "NAME", .. }))));
+    assert_matches!(error, Err(ParseError::Filter(FilterError::Value { word: "NAME", .. })));
 }
 
 #[test]

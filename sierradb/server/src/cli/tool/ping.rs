@@ -139,11 +139,13 @@ async fn query_http(io: &Io, address: &str, path: &str) -> Result<Health, String
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn ping_fails_if_info_lacks_the_append_status() {
-        assert!(matches!(health_from_info("buckets:4\r\n"), Health::Bad(_)));
+        assert_matches!(health_from_info("buckets:4\r\n"), Health::Bad(_));
         assert_eq!(health_from_info("append_refusing_buckets:0\r\nbuckets:4\r\n"), Health::Good);
     }
 }

@@ -285,6 +285,8 @@ impl Survey {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Decides for founder 0 of three. Each letter is the state of a further founder.
@@ -313,7 +315,7 @@ mod tests {
             let first = decide(DirectoryState::HasEvents, &others);
             assert_eq!(first == Decision::BecomeFirst, others == "ee", "{others}");
             assert_ne!(first, Decision::FoundTogether);
-            assert!(matches!(decide(DirectoryState::KnowsCluster, &others), Decision::Blocked(_)));
+            assert_matches!(decide(DirectoryState::KnowsCluster, &others), Decision::Blocked(_));
         }
     }
 

@@ -418,6 +418,8 @@ impl Display for Kind {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -431,6 +433,6 @@ mod tests {
             takes_part: true,
         };
         let lags = replication_lags(&bucket);
-        assert!(matches!(&lags[..], [(_, Value::Number(0)), (_, Value::Number(5))]));
+        assert_matches!(&lags[..], [(_, Value::Number(0)), (_, Value::Number(5))]);
     }
 }

@@ -74,6 +74,7 @@ pub(super) fn attach_leases(meter: ReplyBudget, reply: Reply) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::task::{Context, Poll, Waker};
 
     use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
@@ -103,7 +104,7 @@ mod tests {
             panic!("no reply")
         };
         assert_eq!(first.bytes.len(), 1 << 20);
-        assert!(matches!(poll(&mut read(UNBUDGETED_OUTPUT_BYTES)), Poll::Ready(Reply::Encoded(_))));
+        assert_matches!(poll(&mut read(UNBUDGETED_OUTPUT_BYTES)), Poll::Ready(Reply::Encoded(_)));
         let mut waits = [0; 2].map(|_| {
             let Poll::Ready(Reply::Postponed(again)) = poll(&mut read(3 << 19)) else {
                 panic!("there was memory for it")
@@ -113,7 +114,7 @@ mod tests {
         let Poll::Ready(Reply::Leased(second)) = poll(&mut waits[0]) else { panic!("its turn") };
         assert!(poll(&mut waits[1]).is_pending());
         drop((first, second));
-        assert!(matches!(poll(&mut waits[1]), Poll::Ready(Reply::Leased(_))));
+        assert_matches!(poll(&mut waits[1]), Poll::Ready(Reply::Leased(_)));
         assert_eq!(budget.used_bytes(), 0);
     }
 }

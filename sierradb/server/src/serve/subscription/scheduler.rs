@@ -48,6 +48,7 @@ impl ReadScheduler {
 
 #[cfg(test)]
 mod tests {
+
     use std::cell::Cell;
 
     use futures_util::future::{Either, FutureExt, join_all, select};

@@ -166,6 +166,7 @@ struct LoginRank {
 #[cfg(test)]
 #[cfg(feature = "argon2")]
 mod tests {
+
     use std::net::SocketAddr;
 
     use sierradb_io::sim::run;

@@ -1,5 +1,7 @@
 //! Tests how the Rust client loads and subscribes to streams that have erased or trimmed events.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use sierradb_client::{ClientError, Command, SierraAsyncClientExt, SierraClient};
 
@@ -21,10 +23,7 @@ async fn loading_a_stream_fails_if_it_needs_a_trimmed_event() {
     ] {
         run(&client, request).await;
         let error = client.load_stream("s", 1).await.unwrap_err();
-        assert!(
-            matches!(error, ClientError::Trimmed { first_version, .. } if first_version == first),
-            "{error}"
-        );
+        assert_matches!(error, ClientError::Trimmed { first_version, .. } if first_version == first);
         assert_eq!(client.load_stream("s", first).await.unwrap().len(), remaining);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that the Rust client notices when a different database appears at its server's address.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_client::{ClientError, ClientOptions, EAppendOptions, SierraAsyncClientExt};
@@ -8,7 +9,7 @@ use crate::clients::server::Server;
 
 #[track_caller]
 fn assert_other_database<T: std::fmt::Debug>(result: Result<T, ClientError>) {
-    assert!(matches!(result, Err(ClientError::OtherDatabase { .. })), "{result:?}");
+    assert_matches!(result, Err(ClientError::OtherDatabase { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,7 @@
 //! Afterwards every node must have all acknowledged events, and every subscriber must have received them once and in
 //! order.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::SocketAddr;
@@ -377,10 +378,10 @@ fn idle_subscription_stays_open_while_its_bucket_has_no_leader() {
     let down = [1, 2].map(|victim| cluster.suffer(Trouble::Kill, victim)).concat();
     let mut subscribers = streams.map(|stream| {
         let mut subscriber = Connection::open(addr).unwrap();
-        assert!(matches!(
+        assert_matches!(
             subscriber.ask(&format!("ESUB {stream} FROM 0 PUSH event")),
             Reply::Text(_)
-        ));
+        );
         subscriber
     });
     // The streams are empty, so each subscription immediately issues a read to check for corruption. Wait until that

@@ -1,6 +1,7 @@
 //! Tests that empty, copied and stale data directories cause no loss of data or quorum, and do not bypass
 //! authentication.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -42,10 +43,7 @@ fn any_node_can_be_replaced_after_disk_loss_without_changing_its_command_line() 
                     addresses.into_iter().filter_map(|it| Connection::open(it).ok())
                 {
                     let Ok(reply) = connection.call(&[b"ESVER", b"orders"]) else { continue };
-                    assert!(
-                        matches!(&reply, Reply::Error(text) if text.starts_with("NOAUTH")),
-                        "{reply:?}"
-                    );
+                    assert_matches!(&reply, Reply::Error(text) if text.starts_with("NOAUTH"));
                 }
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -68,7 +66,7 @@ fn any_node_can_be_replaced_after_disk_loss_without_changing_its_command_line() 
         drill.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
     let as_default = units[2].ask(&[], "AUTH secret");
-    assert!(matches!(as_default, Some(Reply::Error(_))), "the join password is nobody else's");
+    assert_matches!(as_default, Some(Reply::Error(_)), "the join password is nobody else's");
 
     // Kill node 0, which is node 2's `--join` target. After losing its disk, node 2 must then learn its node id from
     // node 1, which connects to it.

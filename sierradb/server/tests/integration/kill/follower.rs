@@ -1,6 +1,7 @@
 //! A resumable subscriber to all partitions. It asserts that it receives every event once and in order, across node
 //! failures and leader changes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{BufRead, ErrorKind};
 use std::net::SocketAddr;
@@ -57,7 +58,7 @@ impl Follower {
         let from = if next.is_empty() { "0".to_owned() } else { format!("MAP {map} DEFAULT 0") };
         let mut connection = Connection::open(addr)?;
         let reply = connection.try_ask(&format!("EPSUB * FROM {from} PUSH event"))?;
-        assert!(matches!(reply, Reply::Text(_)), "{reply:?}");
+        assert_matches!(reply, Reply::Text(_));
         let mut late_at = None;
         while !self.is_done(goal) {
             if !has_more(&mut connection)? {

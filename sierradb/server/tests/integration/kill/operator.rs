@@ -1,6 +1,7 @@
 //! Tests the output of `sierradb cluster`, `sierradb ping` and the health checks while nodes are down, paused or
 //! moving.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -117,7 +118,7 @@ fn membership_changes_report_progress_and_are_idempotent() {
     let (at, mut connection) = (first.addr, Connection::open(first.addr).unwrap());
     for _ in 0..30 {
         let reply = connection.call(&[b"EAPPEND", b"s", b"E", b"PAYLOAD", &[7; 100_000]]).unwrap();
-        assert!(matches!(reply, Reply::Map(_)), "{reply:?}");
+        assert_matches!(reply, Reply::Map(_));
     }
     let second = site.join(1, at);
     let is_midway = |it: &Reply| {

@@ -16,6 +16,7 @@
 //!
 //! In each, `events.jsonl` is what that version dumped.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -113,14 +114,10 @@ fn data_directory_from_release_0_5_0_opens_with_its_events_and_acl_user() {
     let process = start_node(&data, &GROWN_SETTINGS).ready();
     has_all(SECOND_RELEASE, process.addr);
     let mut client = Connection::open(process.addr).unwrap();
-    assert!(
-        matches!(client.ask("AUTH reader wrong"), Reply::Error(it) if it.starts_with("WRONGPASS"))
-    );
+    assert_matches!(client.ask("AUTH reader wrong"), Reply::Error(it) if it.starts_with("WRONGPASS"));
     assert_eq!(client.ask("AUTH reader example"), Reply::Text(b"OK".to_vec()));
-    assert!(
-        matches!(client.ask("EAPPEND order-1 Placed"), Reply::Error(it) if it.starts_with("NOPERM"))
-    );
-    assert!(matches!(client.ask("ESCAN order-1 - +"), Reply::Map(_)));
+    assert_matches!(client.ask("EAPPEND order-1 Placed"), Reply::Error(it) if it.starts_with("NOPERM"));
+    assert_matches!(client.ask("ESCAN order-1 - +"), Reply::Map(_));
     process.kill();
     run(dir, "verify single").exits(0);
 }
@@ -164,13 +161,13 @@ fn keeps_groups_rules_and_users(release: &str) {
     let groups = run(dir, &format!("group list --server {}", process.addr)).exits(0).text();
     assert!(groups.contains("mailer"), "{groups}");
     let mut client = Connection::open(process.addr).unwrap();
-    assert!(matches!(client.ask("EGROUP PARKED mailer"), Reply::List(it) if it.len() == 1));
+    assert_matches!(client.ask("EGROUP PARKED mailer"), Reply::List(it) if it.len() == 1);
     if release != THIRD_RELEASE {
         let info = client.ask("EGROUP INFO reminders");
         assert!(info.number("lanes") > 1 && info.number("delay") > 0, "{info:?}");
         assert!(groups.contains("'reminders' is paused"), "{groups}");
     }
-    assert!(matches!(client.ask("ERETAIN LIST"), Reply::List(it) if it.len() == 1));
+    assert_matches!(client.ask("ERETAIN LIST"), Reply::List(it) if it.len() == 1);
     assert_eq!(client.ask("AUTH reader example"), Reply::Text(b"OK".to_vec()));
     process.kill();
     run(dir, "verify single").exits(0);
@@ -185,7 +182,7 @@ fn a_search_by_prefix_uses_the_secondary_indexes_of_0_6_0_and_upgrades_them() {
     let mut client = Connection::open(process.addr).unwrap();
     // New events must not hide the old ones of the same unsealed segment.
     for number in 0..20 {
-        assert!(matches!(client.ask(&format!("EAPPEND zebra-{number} E")), Reply::Map(_)));
+        assert_matches!(client.ask(&format!("EAPPEND zebra-{number} E")), Reply::Map(_));
     }
     let version = || {
         let file = std::fs::read(dir.join("single/buckets/00000/0000000001.sdx")).unwrap();

@@ -1,5 +1,6 @@
 //! Tests that real servers on small file systems recover from a full disk, and that retention frees space.
 
+use std::assert_matches;
 use std::io::Write;
 use std::path::Path;
 
@@ -126,7 +127,7 @@ fn nearly_full_disk_allows_removals_and_accepts_appends_after_retention_frees_sp
 
     assert_eq!(call(&unit, "EERASE STREAM customer-7").number("erased"), 3);
     assert_eq!(call(&unit, "ETRIM customer-7 BEFORE 2"), Reply::Number(2));
-    assert!(matches!(call(&unit, "ETRIM customer-7 UNDO"), Reply::Number(_)));
+    assert_matches!(call(&unit, "ETRIM customer-7 UNDO"), Reply::Number(_));
     call(&unit, "ERETAIN SET other- COUNT 1");
     call(&unit, "ERETAIN DELETE other-");
     assert!(append(&unit, 1, 10).unwrap_err().starts_with("MISCONF"));

@@ -1,5 +1,6 @@
 //! Writers that record their requests and replies, and checks that compare those records with the stored events.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
@@ -264,7 +265,7 @@ pub(crate) fn settle(
         let outcome = op.outcome_of(&answers[0]);
         match &before {
             Some(known) => assert_eq!(*known, outcome, "{op:?}"),
-            None => assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?} to {op:?}"),
+            None => assert_matches!(outcome, Outcome::Stored { .. }, "{outcome:?} to {op:?}"),
         }
         if before.is_some() {
             stored += 1

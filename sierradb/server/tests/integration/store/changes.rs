@@ -1,5 +1,7 @@
 //! Events whose types have changed, and codecs.
 
+use std::assert_matches;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sierradb_client::store::ExpectedVersion::Any;
@@ -36,10 +38,10 @@ async fn an_alias_is_the_same_type_in_reads_conditions_and_repeated_writes() {
         tx.require_none(named("Booked"))?;
         tx.append("b", [Hotel::Booked(7)])
     });
-    assert!(matches!(required.await, Err(Error::Conflict { already_exists: true, .. })));
+    assert_matches!(required.await, Err(Error::Conflict { already_exists: true, .. }));
     assert!(store.append("a", [Hotel::Booked(7)], Any, Some("old")).await.unwrap().repeated);
     let other = store.append("a", [Hotel::Booked(8)], Any, Some("old")).await;
-    assert!(matches!(other, Err(Error::DuplicateId { .. })));
+    assert_matches!(other, Err(Error::DuplicateId { .. }));
 
     store.append("a", [Hotel::Booked(8)], Any, None).await.unwrap();
     for name in ["Booked", "Reserved"] {
@@ -113,7 +115,7 @@ async fn impossible_upgrades_are_refused() {
         let codec = (renames.iter())
             .fold(Upgrades::<Shop>::new(Json), |codec, (old, new)| codec.rename(old, new));
         let error = Store::connect_with(Options::new([server.address()]), codec).await.unwrap_err();
-        assert!(matches!(&error, Error::Invalid { message, .. } if message.contains(problem)));
+        assert_matches!(&error, Error::Invalid { message, .. } if message.contains(problem));
     }
     #[derive(Serialize, Deserialize)]
     enum Both {
@@ -164,5 +166,5 @@ async fn json_decodes_a_notice_that_the_enum_lists() {
     store.append("a", [Audit::Seen], Any, None).await.unwrap();
     store.erase("a", None).await.unwrap();
     let notices = read(&store, named("sierradb.erased")).await;
-    assert!(matches!(&notices[0].1, Some(Audit::Erased { event_ids }) if event_ids.len() == 1));
+    assert_matches!(&notices[0].1, Some(Audit::Erased { event_ids }) if event_ids.len() == 1);
 }

@@ -1,5 +1,7 @@
 //! Calls that are refused, or cause a warning.
 
+use std::assert_matches;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sierradb_client::store::ExpectedVersion::Any;
@@ -39,10 +41,7 @@ fn a_transaction_cannot_make_one_claim_twice() {
             }
             Ok(())
         });
-        assert!(matches!(
-            claimed,
-            Err(Error::Conflict { already_exists: true, sequence: None, .. })
-        ));
+        assert_matches!(claimed, Err(Error::Conflict { already_exists: true, sequence: None, .. }));
     }
 }
 
@@ -73,7 +72,7 @@ fn metadata_that_would_be_lost_is_refused() {
         event().metadata("rates", vec![1.0, f32::NAN]),
         event().metadata("deep", deep),
     ] {
-        assert!(matches!(store.append("a", [event], Any, None), Err(Error::Invalid { .. })));
+        assert_matches!(store.append("a", [event], Any, None), Err(Error::Invalid { .. }));
     }
     let kept = event().metadata("rate", None::<f64>).metadata("rates", vec![0.5]);
     store.append("a", [kept], Any, None).unwrap();

@@ -1,5 +1,6 @@
 //! Workers of groups and projections whose handlers hang, block or fail.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
@@ -135,7 +136,7 @@ async fn followers_do_not_starve_a_wait() {
     tokio::time::sleep(MOMENT * 25).await;
     // With a timeout of zero, a wait is unavailable if no connection is free. On a slow machine, it can time out.
     let waited = group.wait(&receipt, Duration::ZERO).await;
-    assert!(matches!(waited, Ok(()) | Err(Error::WaitTimeout { .. })), "{waited:?}");
+    assert_matches!(waited, Ok(()) | Err(Error::WaitTimeout { .. }));
     store.close().await.unwrap();
 }
 
@@ -155,8 +156,8 @@ async fn a_projection_warns_of_trimmed_events_but_not_of_a_lost_race() {
         async { Err("another process was faster".into()) }
     };
     let parallel = view.start(WorkerOptions::new().concurrency(2), lose.clone());
-    assert!(matches!(parallel, Err(Error::Invalid { .. })));
-    assert!(matches!(view.wait_for_latest(MOMENT).await, Err(Error::WaitTimeout { .. })));
+    assert_matches!(parallel, Err(Error::Invalid { .. }));
+    assert_matches!(view.wait_for_latest(MOMENT).await, Err(Error::WaitTimeout { .. }));
     let worker = view.start(WorkerOptions::new(), lose).unwrap();
     view.wait_for_latest(PATIENCE).await.unwrap();
     view.wait(&receipt, PATIENCE).await.unwrap();
@@ -173,7 +174,7 @@ async fn a_wait_ends_although_the_mark_cannot_be_read() {
     let failing = store.projection(Selector::new(), async || Err("no table".into()));
     for (view, text) in [(failing, "no table"), (store.projection(Selector::new(), pending), "")] {
         let error = view.wait(&receipt, MOMENT).await.unwrap_err();
-        assert!(matches!(&error, Error::WaitTimeout { stream, .. } if stream == "a"), "{error}");
+        assert_matches!(&error, Error::WaitTimeout { stream, .. } if stream == "a");
         assert!(error.to_string().contains(text), "{error}");
     }
 }

@@ -1,5 +1,7 @@
 //! EAPPEND and EMAPPEND.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 use uuid::Uuid;
 
@@ -118,7 +120,7 @@ fn a_retry_with_the_same_event_id_gets_the_original_reply() {
     client.send(&format!("EAPPEND orders OrderPlaced EVENT_ID {KEY} PAYLOAD y"));
     client.send("EAPPEND orders Sent");
     client.send("ESVER orders");
-    assert!(matches!(client.reply(), Value::Error { .. }));
+    assert_matches!(client.reply(), Value::Error { .. });
     assert_eq!(client.reply().int("stream_version"), 2);
     assert_eq!(client.reply(), Value::Integer(2));
     let pair = format!("EMAPPEND {KEY} a A EVENT_ID {KEY} b B EVENT_ID {KEY}");
@@ -189,7 +191,7 @@ fn transactions_up_to_the_size_limit_are_stored() {
     let payload = vec![b'x'; 32_768 - 128 - 2];
     for _ in 0..10 {
         let reply = client.call_words(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", &payload]);
-        assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+        assert_matches!(reply, Value::Map(_));
     }
     let more = vec![b'x'; payload.len() + 1];
     let Value::Error { text, .. } = client.call_words(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", &more])
@@ -241,11 +243,7 @@ fn pipelined_requests_get_the_same_replies_as_sequential_ones() {
     let replies: Vec<Value> = lines.iter().map(|_| client.reply()).collect();
     let number = |at: usize| integer(&replies[at]);
     assert_eq!([number(1), number(3), number(5), number(6), number(12)], [0, 1, 2, 0, 2]);
-    assert!(
-        matches!(&replies[7], Value::Error { text, .. } if text.starts_with("invalid partition"))
-    );
+    assert_matches!(&replies[7], Value::Error { text, .. } if text.starts_with("invalid partition"));
     assert_eq!(get(&replies[10], "has_more"), Value::Boolean(true));
-    assert!(
-        matches!(&replies[11], Value::Error { text, .. } if text.starts_with("current stream version is 2"))
-    );
+    assert_matches!(&replies[11], Value::Error { text, .. } if text.starts_with("current stream version is 2"));
 }

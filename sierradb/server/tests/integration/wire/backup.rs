@@ -1,5 +1,6 @@
 //! End-to-end tests of `sierradb backup` and `sierradb restore`. The simulator covers crashes during them.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
@@ -21,10 +22,10 @@ fn restored_server_has_the_backed_up_events_and_rejects_cursors_newer_than_the_b
     let server = Process::start(dir, &[]);
     let (mut client, backup) = (server.resp3(), format!("backup mirror --server {}", server.addr));
     let large = vec![b'x'; 3 << 20];
-    assert!(matches!(
+    assert_matches!(
         client.call_words(&[b"EAPPEND", b"order-1", b"Placed", b"PAYLOAD", &large]),
         Value::Map(_)
-    ));
+    );
     let before = client.call("EALL 0").string("cursor");
     assert!(done(dir, &backup).contains(": 1 events; 1 are new"));
     client.call("EAPPEND order-1 Mistaken");

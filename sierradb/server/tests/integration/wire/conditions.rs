@@ -1,5 +1,7 @@
 //! `EWRITE`: write ids, tags and conditions.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::Written;
 
@@ -11,7 +13,7 @@ const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 #[track_caller]
 fn write(client: &mut Client, arguments: &str) -> Written {
     let reply = client.call(&format!("EWRITE {arguments}"));
-    assert!(matches!(reply, Value::Map(_)), "{arguments}: {reply:?}");
+    assert_matches!(reply, Value::Map(_), "{arguments}: {reply:?}");
     Written::read(&reply).unwrap()
 }
 
@@ -43,7 +45,7 @@ fn a_retry_gets_the_original_reply_without_rechecking_conditions() {
     let [tagged, plain] =
         [0, 1].map(|n| client.call(&format!("EGET {}", first.events[n].event_id)));
     assert_eq!(Vec::from_iter(tagged.list("tags").iter().map(text)), ["t", "u"]);
-    assert!(matches!(plain, Value::Map(entries) if entries.len() == 11), "no entry for tags");
+    assert_matches!(plain, Value::Map(entries) if entries.len() == 11, "no entry for tags");
 
     let elsewhere = write(&mut client, &request.replace("KEY k", "KEY other"));
     assert!(!elsewhere.repeated && elsewhere.events[0].event_id != first.events[0].event_id);

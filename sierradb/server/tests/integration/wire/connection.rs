@@ -1,5 +1,7 @@
 //! Connection and server commands, protocol versions, login.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 use sierradb_protocol::command::table::COMMANDS;
 
@@ -163,7 +165,7 @@ fn commands_require_authentication_when_a_password_is_set() {
 
     let mut waiting = server.connect();
     waiting.raw(b"PING\r\nAUTH secret\r\n");
-    assert!(matches!(waiting.reply(), Value::Error { .. }));
+    assert_matches!(waiting.reply(), Value::Error { .. });
     assert_eq!(waiting.reply(), ok());
     let long = vec![b'x'; 20_000]; // exceeds the size limit for unauthenticated requests
     waiting.raw(&request(&[b"EAPPEND", b"s", b"A", b"PAYLOAD", &long]));
@@ -263,7 +265,7 @@ fn the_peer_id_is_the_same_at_every_start() {
 fn shutdown_closes_idle_connections() {
     let mut server = TestServer::start();
     let mut client: Client = server.connect();
-    assert!(matches!(client.call("EAPPEND s A"), Value::Array(_)));
+    assert_matches!(client.call("EAPPEND s A"), Value::Array(_));
     let stopped = server.stop_in_background();
     assert!(client.rest().is_empty());
     stopped.join().unwrap();

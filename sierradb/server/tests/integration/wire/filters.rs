@@ -1,5 +1,6 @@
 //! Tests that server-side filters return the same events as filtering an unfiltered read on the client.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ fn fill(client: &mut Client, numbers: Range<usize>) {
             "EWRITE * {key} EVENT {stream} {name} {tags} TIMESTAMP {time} METADATA {n} PAYLOAD {payload}"
         ));
     }
-    numbers.for_each(|_| assert!(matches!(client.reply(), Value::Map(_))));
+    numbers.for_each(|_| assert_matches!(client.reply(), Value::Map(_)));
 }
 
 fn all(client: &mut Client, options: &str) -> Vec<Event> {

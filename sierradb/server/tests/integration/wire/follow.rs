@@ -1,5 +1,6 @@
 //! ESUB, EPSUB, EACK and EUNSUB.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
@@ -14,7 +15,7 @@ fn append(client: &mut Client, stream: &str, count: usize) {
     let appends = (0..count).map(|at| format!("EAPPEND {stream} E PAYLOAD {at}\r\n"));
     client.raw(appends.collect::<String>().as_bytes());
     for _ in 0..count {
-        assert!(matches!(client.reply(), Value::Map(_) | Value::Array(_)));
+        assert_matches!(client.reply(), Value::Map(_) | Value::Array(_));
     }
 }
 
@@ -202,7 +203,7 @@ fn subscription_frames_are_arrays_after_hello_2_and_push_frames_without_hello() 
     let mut asked = server.connect();
     asked.call("HELLO 2");
     let id = text(&asked.call("ESUB s FROM 0"));
-    assert!(matches!(asked.reply(), Value::Array(parts) if text(&parts[0]) == "subscribe"));
+    assert_matches!(asked.reply(), Value::Array(parts) if text(&parts[0]) == "subscribe");
     let mut unasked = server.connect();
     subscribe(&mut unasked, "ESUB s FROM 0");
     append(&mut unasked, "t", 1);
@@ -270,7 +271,7 @@ fn subscriptions_beyond_the_per_connection_limit_are_refused() {
         client.send("ESUB s PUSH event");
     }
     for _ in 0..1_024 {
-        assert!(matches!(client.reply(), Value::Simple(_)));
+        assert_matches!(client.reply(), Value::Simple(_));
     }
     assert_eq!(
         client.refused("ESUB s"),
@@ -285,7 +286,7 @@ fn corruption_ends_a_subscription_with_an_error_frame() {
     let payload = vec![b'x'; 20_000];
     for _ in 0..40 {
         let reply = writer.call_words(&[b"EAPPEND", b"s", b"E", b"PAYLOAD", &payload]);
-        assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+        assert_matches!(reply, Value::Map(_));
     }
     server.restart_after(corrupt_second_segment);
     let mut client = server.resp3();

@@ -1,5 +1,7 @@
 //! Tests how each read command handles erased and trimmed events.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use sierradb_protocol::Value;
 use sierradb_protocol::reply::{Event, EventBatch, EventPage, Frame, PulledEvents, StreamInfo};
@@ -171,9 +173,7 @@ fn check_subscriptions(client: &mut Client) {
     client.call(&format!("EPSUB {KEY} FROM 0 WINDOW 1 PUSH event"));
     assert_eq!(trimmed_counts(&client.reply())[0].1, 4);
     let frame = client.reply();
-    assert!(
-        matches!(Frame::read(&frame), Ok(Frame::Event { cursor: 0, event, .. }) if event.is_erased)
-    );
+    assert_matches!(Frame::read(&frame), Ok(Frame::Event { cursor: 0, event, .. }) if event.is_erased);
 }
 
 fn trimmed_counts(frame: &Value) -> Vec<(Bytes, u64)> {

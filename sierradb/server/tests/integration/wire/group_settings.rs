@@ -1,5 +1,6 @@
 //! Retries, changes, lanes and deadlines of consumer groups on a single server.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -203,7 +204,7 @@ fn whole_batches_keep_transactions_together_also_after_failures() {
         assert_eq!(batch.position.unwrap(), read_positioned(&writes[0]).unwrap().unwrap());
         client.ok(&request("FAIL", &batch, "* 0"));
     }
-    assert!(matches!(client.call("EGROUP READ g w FIELDS 1 stream_id WHOLE"), Value::Map(_)));
+    assert_matches!(client.call("EGROUP READ g w FIELDS 1 stream_id WHOLE"), Value::Map(_));
     for (change, option) in [("UPDATE g TRIES 9", "TRIES"), ("SEEK g FROM LATEST LANES 2", "LANES")]
     {
         client.ok(&format!("EGROUP {change}"));

@@ -1,5 +1,6 @@
 //! Consumer groups on a single server.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
@@ -91,7 +92,7 @@ fn blocked_group_read_wakes_on_a_new_event_and_fails_when_the_group_is_deleted()
     worker.send("EGROUP READ g other BLOCK 0");
     assert!(worker.is_silent(Duration::from_millis(50)));
     assert_eq!(client.call("EGROUP DELETE g"), Value::Integer(1));
-    assert!(matches!(worker.reply(), Value::Error { text, .. } if text.contains("no group 'g'")));
+    assert_matches!(worker.reply(), Value::Error { text, .. } if text.contains("no group 'g'"));
     assert_eq!(client.call("EGROUP DELETE g"), Value::Integer(0));
     client.ok("EGROUP CREATE g FROM 0");
     assert_eq!(drain(&mut client), [0], "a new group inherits no lease");

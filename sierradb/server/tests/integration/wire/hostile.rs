@@ -1,5 +1,6 @@
 //! Tests malformed input and clients that do not read their replies.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
@@ -51,7 +52,7 @@ fn empty_requests_are_skipped_and_garbage_is_an_error() {
     client.raw(b"\r\n*0\r\n*-1\r\n\r\nPING\r\n");
     client.expect_bytes(b"+PONG\r\n");
     client.raw(b"\x00\xff\xfe\x01\r\n");
-    assert!(matches!(client.reply(), Value::Error { .. }));
+    assert_matches!(client.reply(), Value::Error { .. });
     client.raw(b"PING\r\n");
     client.expect_bytes(b"+PONG\r\n");
 }
@@ -115,7 +116,7 @@ fn stalled_subscriber_uses_bounded_memory_and_does_not_block_appends() {
     for version in 0..400 {
         writer.raw(&request(&[b"EAPPEND", b"s", b"E", b"PAYLOAD", &payload]));
         if version % 20 == 19 {
-            (0..20).for_each(|_| assert!(matches!(writer.reply(), Value::Map(_))));
+            (0..20).for_each(|_| assert_matches!(writer.reply(), Value::Map(_)));
         }
     }
     let list = text(&writer.call("CLIENT LIST TYPE pubsub"));

@@ -1,5 +1,7 @@
 //! Tests that a request either does what it appears to say, or is refused.
 
+use std::assert_matches;
+
 use sierradb::note::{self, NoteStream};
 use sierradb::{Database, ExpectedVersion};
 use sierradb_io::{Io, os};
@@ -304,5 +306,5 @@ fn nothing_runs_after_a_refused_multi_until_the_transaction_ends() {
     client.fails("EAPPEND s E", "EXECABORT");
     client.ok("MULTI");
     client.call("EAPPEND s E");
-    assert!(matches!(client.call("EXEC"), Value::Array(_)));
+    assert_matches!(client.call("EXEC"), Value::Array(_));
 }

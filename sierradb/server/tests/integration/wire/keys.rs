@@ -1,5 +1,7 @@
 //! Tests the key rules, `KEY`, `append.strict_keys`, strict writes and `EWRITTEN`.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 use sierradb_protocol::id::default_partition_key;
 
@@ -109,7 +111,7 @@ fn strict_keys_refuses_a_partition_key_not_derived_from_the_stream_id() {
     for request in ["MULTI", &requests("8")[0]] {
         client.call(request);
     }
-    assert!(matches!(client.call("EXEC"), Value::Error { .. }));
+    assert_matches!(client.call("EXEC"), Value::Error { .. });
     assert_eq!(integer(&client.call("DBSIZE")), 0);
     for request in requests("7") {
         client.store(&request);

@@ -1,5 +1,6 @@
 //! Tests requests that are expensive to receive, parse or validate.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
@@ -124,14 +125,14 @@ fn at_most_eight_large_requests_are_received_at_once() {
         });
         std::thread::sleep(Duration::from_millis(50));
         assert!(!late.is_finished(), "there is no place for it");
-        assert!(matches!(asking.call("EAPPEND short E"), Value::Map(_)), "short ones go on");
+        assert_matches!(asking.call("EAPPEND short E"), Value::Map(_), "short ones go on");
         let (mut first, rest) = begun.pop().unwrap();
         first.raw(&rest);
-        assert!(matches!(first.reply(), Value::Map(_)));
-        assert!(matches!(late.join().unwrap(), Value::Map(_)));
+        assert_matches!(first.reply(), Value::Map(_));
+        assert_matches!(late.join().unwrap(), Value::Map(_));
     });
     for (mut client, rest) in begun {
         client.raw(&rest);
-        assert!(matches!(client.reply(), Value::Map(_)));
+        assert_matches!(client.reply(), Value::Map(_));
     }
 }

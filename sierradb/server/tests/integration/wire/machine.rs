@@ -2,6 +2,7 @@
 
 mod memory;
 
+use std::assert_matches;
 use std::process::Command;
 
 use sierradb_protocol::Value;
@@ -90,7 +91,7 @@ fn clients_beyond_the_open_file_limit_get_an_error_instead_of_hanging() {
         }
     }
     assert!(served.len() >= 8 && refused > 0, "{} served, {refused} refused", served.len());
-    assert!(matches!(served[0].call("EAPPEND s E"), Value::Array(_)));
+    assert_matches!(served[0].call("EAPPEND s E"), Value::Array(_));
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Tests the output memory budget that all connections share. Clients that do not read use bounded memory and block no
 //! others.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 
 use crate::process::until;
@@ -13,7 +15,7 @@ const BUDGET: &str = "[network]\noutput_max_bytes = 33554432\n[segment]\nsize_by
 
 fn append(client: &mut Client, stream: &str, payload: &[u8]) {
     let reply = client.call_words(&[b"EAPPEND", stream.as_bytes(), b"E", b"PAYLOAD", payload]);
-    assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+    assert_matches!(reply, Value::Map(_));
 }
 
 #[test]

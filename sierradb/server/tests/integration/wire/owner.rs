@@ -1,5 +1,6 @@
 //! Tests behaviour that operators rely on: `ping`, file permissions, login throttling and startup errors.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
@@ -55,7 +56,7 @@ fn data_files_are_accessible_only_to_their_owner() {
     }
     let dir = &TestDir::new();
     let process = Process::start(dir, &[]);
-    assert!(matches!(Client::connect(process.addr).call("EAPPEND s A"), Value::Array(_)));
+    assert_matches!(Client::connect(process.addr).call("EAPPEND s A"), Value::Array(_));
     process.stop();
     let mut found = 0;
     look(dir, &mut found);

@@ -1,5 +1,6 @@
 //! Tests positions that are beyond the end or from another database, and seeks over unordered timestamps.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_protocol::{Cursor, Value};
@@ -135,7 +136,7 @@ fn append_at(client: &mut Client, timestamps: &[u64]) {
     }
     client.raw(&request(&words));
     let reply = client.reply();
-    assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+    assert_matches!(reply, Value::Map(_));
 }
 
 fn seeks_the_first(client: &mut Client, timestamps: &[u64], asked: &[u64]) {

@@ -1,5 +1,6 @@
 //! Tests the binary's flags, log, exit codes, signal handling and crash recovery.
 
+use std::assert_matches;
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -28,7 +29,7 @@ fn startup_and_shutdown_log_the_documented_lines() {
         client.send("EAPPEND s A");
     }
     for _ in 0..1_000 {
-        assert!(matches!(client.reply(), Value::Map(_)));
+        assert_matches!(client.reply(), Value::Map(_));
     }
     let log = process.stop();
     assert_eq!(
@@ -286,7 +287,7 @@ fn a_cluster_node_uses_the_scan_thread_only_for_long_streams() {
     let mut clients = [process.resp3(), process.resp3()];
     for (events, is_long) in [(10, false), (30, true)] {
         for _ in 0..events {
-            assert!(matches!(clients[0].call(&format!("EAPPEND s{events} E")), Value::Map(_)));
+            assert_matches!(clients[0].call(&format!("EAPPEND s{events} E")), Value::Map(_));
         }
         for client in &mut clients {
             let reply = client.call(&format!("ESCAN s{events} - +"));

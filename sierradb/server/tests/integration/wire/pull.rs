@@ -1,5 +1,6 @@
 //! EREAD, EALL, ESTREAMS, ESINFO, ESEEK and scans that go backwards.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use sierradb_protocol::Value;
@@ -15,7 +16,7 @@ const KEY: &str = "550e8400-e29b-41d4-a716-446655440000";
 fn append(client: &mut Client, stream: &str, timestamps: &[u64]) {
     for at in timestamps {
         let reply = client.call(&format!("EAPPEND {stream} E TIMESTAMP {at} PAYLOAD {at}"));
-        assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+        assert_matches!(reply, Value::Map(_));
     }
 }
 

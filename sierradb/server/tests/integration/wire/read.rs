@@ -1,5 +1,7 @@
 //! EGET, ESCAN, EPSCAN, ESVER and EPSEQ.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 
 use crate::resp::{Client, Fields, get, items, text};
@@ -12,7 +14,7 @@ fn fill(client: &mut Client, stream: &str, count: usize) {
         client.send(&format!("EAPPEND {stream} E PARTITION_KEY {KEY} PAYLOAD {at}"));
     }
     for _ in 0..count {
-        assert!(matches!(client.reply(), Value::Map(_)));
+        assert_matches!(client.reply(), Value::Map(_));
     }
 }
 

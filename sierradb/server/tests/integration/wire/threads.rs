@@ -1,5 +1,7 @@
 //! Tests the threads of a server, which the single-threaded simulator cannot cover.
 
+use std::assert_matches;
+
 use sierradb_protocol::Value;
 
 use crate::resp::{Client, integer, ok, text};
@@ -16,7 +18,7 @@ fn write(mut client: Client, number: usize) {
         }
         for _ in 0..PIPELINE {
             let reply = client.reply();
-            assert!(matches!(reply, Value::Map(_)), "{reply:?}");
+            assert_matches!(reply, Value::Map(_));
         }
     }
 }

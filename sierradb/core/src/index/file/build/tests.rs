@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::index::testing::{Sample, Shape};
 
@@ -20,17 +22,17 @@ fn the_format_1_index_encoding_is_stable() {
 
 #[test]
 fn index_builder_rejects_frames_with_a_wrong_offset_log_index_or_sequence() {
-    assert!(matches!(build_error(|s| s.frames[3].0.offset = 4097), BuildError::FrameOffset { .. }));
-    assert!(matches!(build_error(|s| s.frames[3].0.offset = 4096), BuildError::FrameOffset { .. }));
+    assert_matches!(build_error(|s| s.frames[3].0.offset = 4097), BuildError::FrameOffset { .. });
+    assert_matches!(build_error(|s| s.frames[3].0.offset = 4096), BuildError::FrameOffset { .. });
     let too_far = build_error(|s| s.frames[39].0.offset = 1 << 28);
-    assert!(matches!(too_far, BuildError::FrameOffset { .. }));
-    assert!(matches!(build_error(|s| s.frames[3].0.index += 1), BuildError::FrameIndex { .. }));
-    assert!(matches!(build_error(|s| drop(s.frames.remove(0))), BuildError::FrameIndex { .. }));
+    assert_matches!(too_far, BuildError::FrameOffset { .. });
+    assert_matches!(build_error(|s| s.frames[3].0.index += 1), BuildError::FrameIndex { .. });
+    assert_matches!(build_error(|s| drop(s.frames.remove(0))), BuildError::FrameIndex { .. });
     let late = |s: &mut Sample| {
         let (frame, _) = s.frames.iter_mut().rfind(|(_, events)| !events.is_empty()).unwrap();
         frame.first_sequence += 1;
     };
-    assert!(matches!(build_error(late), BuildError::Sequence { .. }));
+    assert_matches!(build_error(late), BuildError::Sequence { .. });
 }
 
 #[test]
@@ -39,9 +41,9 @@ fn index_builder_rejects_version_gaps_long_stream_ids_and_events_without_a_frame
         let (_, events) = s.frames.iter_mut().rfind(|(_, events)| !events.is_empty()).unwrap();
         events[0].version += 1;
     };
-    assert!(matches!(build_error(skip), BuildError::Version { .. }));
+    assert_matches!(build_error(skip), BuildError::Version { .. });
     let long = |s: &mut Sample| s.frames[2].1[0].stream = vec![b'x'; 256];
-    assert!(matches!(build_error(long), BuildError::StreamId { len: 256, .. }));
+    assert_matches!(build_error(long), BuildError::StreamId { len: 256, .. });
     let mut builder = IndexBuilder::new(Sample::new(5, SHAPE).options);
     let event_id = &Uuid::nil();
     let event = EventInfo {
@@ -63,7 +65,7 @@ fn the_first_of_several_inconsistencies_is_reported() {
         filled.nth(20).unwrap().1[0].version += 1;
         filled.next().unwrap().0.index += 1;
     };
-    assert!(matches!(build_error(both), BuildError::Version { .. }));
+    assert_matches!(build_error(both), BuildError::Version { .. });
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -203,7 +204,7 @@ fn footer_with_too_many_offset_bits_or_a_section_outside_the_file_is_rejected() 
 fn merged_index_is_rejected_if_its_source_index_files_differ() {
     let ((_, mut sealed), (_, mut other)) = (segments(1, 4, SMALL), segments(2, 4, SMALL));
     let bytes = merged(&sealed, ALL);
-    assert!(matches!(add(&mut other, ALL, bytes.clone()), Err(IndexError::Mismatch { .. })));
+    assert_matches!(add(&mut other, ALL, bytes.clone()), Err(IndexError::Mismatch { .. }));
     add(&mut sealed, ALL, bytes).unwrap();
     sealed.replace(&segments(1, 4, SMALL).1[2]);
     assert!(!sealed.runs().next().unwrap().has_failed(), "the same file again");

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use proptest::prelude::*;
@@ -335,7 +336,7 @@ fn swapped_pages_are_refused() {
     let (_, index) = open(bytes, Some(sample.expected_segment()));
     let index = index.unwrap();
     let corrupt = poll_once(index.check());
-    assert!(matches!(corrupt, Err(IndexError::Corrupt { section: Section::Events, page: 0, .. })));
+    assert_matches!(corrupt, Err(IndexError::Corrupt { section: Section::Events, page: 0, .. }));
     assert!(ids_agree(&index, &sample).is_err());
 }
 
@@ -346,11 +347,11 @@ fn read_failures_and_truncation_after_opening_give_errors() {
     let index = index.unwrap();
     let hash = *sample.hashes().first_key_value().unwrap().0;
     file.broken.store(true, SeqCst);
-    assert!(matches!(poll_once(index.event_offsets(hash)), Err(IndexError::Disk(_))));
-    assert!(matches!(poll_once(index.read_filter(KeyKind::Events)), Err(IndexError::Disk(_))));
+    assert_matches!(poll_once(index.event_offsets(hash)), Err(IndexError::Disk(_)));
+    assert_matches!(poll_once(index.read_filter(KeyKind::Events)), Err(IndexError::Disk(_)));
     file.broken.store(false, SeqCst);
     file.change(|bytes| bytes.truncate(PAGE_LEN - 1));
-    assert!(matches!(poll_once(index.event_offsets(hash)), Err(IndexError::Corrupt { .. })));
+    assert_matches!(poll_once(index.event_offsets(hash)), Err(IndexError::Corrupt { .. }));
 }
 
 #[test]

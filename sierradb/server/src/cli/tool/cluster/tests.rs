@@ -1,5 +1,7 @@
 //! Tests of the tool's decisions, on cluster states that are hard to produce with real processes.
 
+use std::assert_matches;
+
 use super::can_stop;
 use super::error::ToolError;
 use super::goal::Goal;
@@ -75,7 +77,7 @@ fn wait_reports_unconnected_joining_nodes_and_lagging_voters() {
     for goal in [Goal::Drained(4), Goal::Kept(0), Goal::Removed(9)] {
         assert_eq!(goal.obstacles(&view).unwrap().len(), 0, "{goal:?} is not about those nodes");
     }
-    assert!(matches!(Goal::Kept(4).obstacles(&view), Err(ToolError::Overridden { node: 4, .. })));
+    assert_matches!(Goal::Kept(4).obstacles(&view), Err(ToolError::Overridden { node: 4, .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Measures the peak memory of a real server under oversized requests and many readers of large replies.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -240,7 +241,7 @@ fn concurrent_large_requests_stay_within_the_memory_limit() {
             Value::Error { text, .. } => {
                 assert!(nth % 2 == 1 && text.ends_with("raise memory.limit_bytes"), "{text}")
             }
-            reply => assert!(matches!(reply, Value::Bulk(bytes) if bytes == value)),
+            reply => assert_matches!(reply, Value::Bulk(bytes) if bytes == value),
         }
     });
     server.check_peak("large requests");
