@@ -10,7 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb::fuzzing::{sample_compacted, sample_redactions, sample_removal_formats};
-use sierradb::{Database, DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, ExpectedVersion, NewEvent, StreamId, Transaction};
 use sierradb_cluster::fuzzing::sample_messages;
 use sierradb_fuzz::pack_index;
 use sierradb_io::sim::{SimHost, run};
@@ -66,7 +67,7 @@ async fn fill(host: &SimHost) {
         ..DatabaseOptions::default()
     };
     let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
+    let db = Engine::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
     let event = |id: u128, stream: &str| NewEvent {
         event_id: Uuid::from_u128(id),
         stream_id: StreamId::new(stream).unwrap(),

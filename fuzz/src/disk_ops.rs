@@ -10,7 +10,8 @@ use std::slice::Iter;
 use std::time::Duration;
 
 use arbitrary::{Arbitrary, Unstructured};
-use sierradb::{Database, DatabaseOptions, Preallocate};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, Preallocate};
 use sierradb_io::sim::{
     CrashKind, CrashPoint, SectorWrites, SimConfig, SimHost, SurvivalRate, run_with,
 };
@@ -131,8 +132,8 @@ impl Run {
         lived.unwrap_or(Ok(None))
     }
 
-    async fn open(&self, io: Io) -> Result<Database, Violation> {
-        let opened = Database::open_with(io, Path::new(DIR), self.options.clone()).await;
+    async fn open(&self, io: Io) -> Result<Engine, Violation> {
+        let opened = Engine::open_with(io, Path::new(DIR), self.options.clone()).await;
         let db = opened.map_err(|error| {
             Violation::new("recovery", "not-opened", format!("{error}: {error:?}"))
         })?;

@@ -12,7 +12,6 @@ use crate::limits::CONNECT_ATTEMPT_DELAY;
 ///
 /// The attempts alternate between IPv6 and IPv4. The next one starts after a failure or after
 /// [`CONNECT_ATTEMPT_DELAY`], and the earlier ones continue, because they may only be slow.
-#[doc(hidden)]
 pub async fn connect_to_any<T, E, F: Future<Output = Result<T, E>>, S: Future<Output = ()>>(
     mut addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,

@@ -48,7 +48,6 @@ mod sort;
 mod task;
 
 pub use clock::{Clock, Mono, WallMs};
-#[doc(hidden)]
 pub use connect::connect_to_any;
 pub use disk::{
     DirLock, Disk, DiskError, DiskErrorKind, DiskFut, DiskOp, DurableWrite, Entry, EntryKind, File,

@@ -146,7 +146,6 @@ pub trait ClusterLink: Send + Sync {
     fn refuse_peer(&self, _peer: NodeId, _epoch: LinkEpoch) {}
 
     /// Returns a future to poll while waiting for a reply, with which the simulator detects a wait without a timeout.
-    #[doc(hidden)]
     fn watchdog(&self) -> Option<Fut<'static, Infallible>> {
         None
     }

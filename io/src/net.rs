@@ -32,7 +32,6 @@ pub trait Net: Send + Sync {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> NetFut<'a, Vec<SocketAddr>>;
 
     /// Lets the simulator lose single messages of a cluster link that runs on this network.
-    #[doc(hidden)]
     fn wrap_link(&self, link: Arc<dyn ClusterLink>) -> Arc<dyn ClusterLink> {
         link
     }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use sierradb::backup::{BackupError, Frames, LogPlace};
-use sierradb::{BackupReports, Feature, PartitionId, ReadError};
+use sierradb::internal::{BackupReports, Feature};
+use sierradb::{PartitionId, ReadError};
 use sierradb_io::NodeId;
 
 use crate::base::NodeContext;

@@ -4,7 +4,8 @@ mod cluster_file;
 
 use bytes::Bytes;
 use sierradb::fuzzing::replica_entry;
-use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
+use sierradb::internal::{EventDraft, IdOrigin};
+use sierradb::{EventName, ExpectedVersion, StreamId, Transaction};
 use sierradb_io::Class;
 use uuid::Uuid;
 

@@ -35,19 +35,17 @@ mod bucket;
 mod cache;
 mod checkpoint;
 mod directory;
-#[doc(hidden)]
-pub mod export;
+mod export;
 mod follow;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod index;
+pub mod internal;
 mod maintain;
 mod read;
 mod recovery;
 pub mod repair;
-#[doc(hidden)]
-pub mod replica;
+mod replica;
 mod segment;
 mod store;
 mod verify;
@@ -62,46 +60,21 @@ pub use base::event::{
     AppendResult, AppendedEvent, Direction, EventBatch, EventPlace, EventRecord, EventRef,
     EventVisitor, ReadRange, Visited,
 };
-#[doc(hidden)]
-pub use base::extension::encode_tags;
 pub use base::extension::{Extension, ExtensionError};
-#[doc(hidden)]
-pub use base::features::{Feature, Features};
 pub use base::feed::{Watch, WatchAll};
-#[doc(hidden)]
-pub use base::note;
 pub use base::options::{DatabaseOptions, Preallocate};
-#[doc(hidden)]
-pub use base::order::{ClosedBucket, Horizon};
-#[doc(hidden)]
-pub use base::recompute::LoggedEvent;
-#[doc(hidden)]
-pub use base::removal;
 pub use base::search_query::{Matches, Search};
 pub use base::stats::{
     BucketStats, CacheStats, DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats,
 };
-#[doc(hidden)]
-pub use base::transaction::{Arrival, DefaultKey, EventDraft, IdOrigin};
 pub use base::transaction::{EventData, NewEvent, Transaction};
 pub use base::{id, limits};
 pub use follow::Follower;
-#[doc(hidden)]
-pub use follow::{Source, Sources, Subject, Turn};
-
-#[doc(hidden)]
-pub use read::from_cache::Immediate;
 pub use sierradb_protocol::{
     Condition, CurrentVersion, EventName, ExpectedVersion, Filter, FilterError, Key, KeyRule,
     PartitionId, PartitionSelector, Selector, StreamId,
 };
 pub use store::database::Database;
-#[doc(hidden)]
-pub use store::last_backups::{BackupReports, LastBackup, LastBackups};
-#[doc(hidden)]
-pub use store::log_merge::{LogMerge, MergeStop};
-#[doc(hidden)]
-pub use store::ordered_reads::TimedEvent;
 pub use verify::dump::{DumpItem, OnItem, dump_segment};
 pub use verify::report::{
     BucketReport, Finding, LogEnding, PartitionReport, Problem, Soundness, VerifyDepth,

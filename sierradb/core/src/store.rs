@@ -51,6 +51,7 @@ use crate::recovery::open::{RecoveredBucket, RecoverySettings};
 use crate::replica::{Members, ReplicaLog};
 
 pub(crate) mod database;
+pub(crate) mod engine;
 mod features;
 mod filtered_reads;
 pub(crate) mod folders;

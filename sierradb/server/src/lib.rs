@@ -3,6 +3,8 @@
 //! [`run()`] starts a [`Server`] from a [`config::Config`] and an `Io`, and serves until it is stopped. The modules are
 //! layers, and each uses only those before it: `base`, `data`, `services`, `read`, `serve`, `observe`, `run` and `cli`.
 //!
+//! The library exists for the binary, the simulator and the tests, and can change in any release.
+//!
 //! Invariant: the serving path reaches the disk, the network, clocks and randomness only through `Io`, so the simulator runs
 //! this same code deterministically.
 

@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
-use sierradb::Database;
 use sierradb::backup::Fork;
+use sierradb::internal::Engine;
 use sierradb_cluster::{JoinError, Node};
 use sierradb_io::{Fut, Io, Listener, Shutdown, TaskName, site};
 use sierradb_net::limits::UNBUDGETED_OUTPUT_BYTES;
@@ -469,8 +469,8 @@ async fn open_database(
     dir: &Path,
     options: sierradb::DatabaseOptions,
     rule: KeyRule,
-) -> Result<(Database, String), StartError> {
-    let database = Database::open_with(io.clone(), dir, options).await?;
+) -> Result<(Engine, String), StartError> {
+    let database = Engine::open_with(io.clone(), dir, options).await?;
     let prepared = async {
         key_rule::check_and_record(rule, &database).await?;
         marker_files::mark_if_new(&io, dir, &database).await?;

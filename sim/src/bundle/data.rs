@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use sierradb::{Database, DatabaseOptions, PartitionId};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, PartitionId};
 use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, run_with};
 use uuid::Uuid;
 
@@ -140,17 +141,17 @@ impl Bundle {
             if let Some(point) = crash {
                 host.crash_at(CrashPoint::Completion(point), CrashKind::Power);
                 let io = host.boot();
-                let started = Database::open_with(io, Path::new(DIR), options.clone());
+                let started = Engine::open_with(io, Path::new(DIR), options.clone());
                 drop(host.until_crash(started).await);
                 host.kill();
                 host.clear_faults();
             }
             let before = host.disk_op_count();
-            let heads =
-                match Database::open_with(host.boot(), Path::new(DIR), options.clone()).await {
-                    Ok(store) => last_sequences(&store),
-                    Err(error) => Err(error.to_string()),
-                };
+            let heads = match Engine::open_with(host.boot(), Path::new(DIR), options.clone()).await
+            {
+                Ok(store) => last_sequences(&store),
+                Err(error) => Err(error.to_string()),
+            };
             (heads, host.disk_op_count() - before)
         })
     }
@@ -159,7 +160,7 @@ impl Bundle {
 /// The last sequence of each partition, or the error from opening the store.
 type LastSequences = Result<Vec<Result<Option<u64>, String>>, String>;
 
-fn last_sequences(store: &Database) -> LastSequences {
+fn last_sequences(store: &Engine) -> LastSequences {
     let head = |partition| {
         store.partition_sequence(PartitionId(partition)).map_err(|error| error.to_string())
     };

@@ -1,6 +1,7 @@
 //! Reads the original server's settings from a bundle's configuration and manifest.
 
-use sierradb::{DatabaseOptions, Feature, Features};
+use sierradb::DatabaseOptions;
+use sierradb::internal::{Feature, Features};
 use sierradb_protocol::KeyRule;
 use sierradb_server::config::{self, Config, ConfigFile, MachineInfo, Sources};
 

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sierradb::internal::{Arrival, EventDraft, IdOrigin};
 use sierradb::{
-    AppendError, AppendResult, Arrival, CurrentVersion, EventDraft, EventName, ExpectedVersion,
-    IdOrigin, OpenError, PendingAppend, StreamId, Transaction,
+    AppendError, AppendResult, CurrentVersion, EventName, ExpectedVersion, OpenError,
+    PendingAppend, StreamId, Transaction,
 };
 use sierradb_cluster::{BootstrapMode, Node, NodeOptions, StartError};
 use sierradb_io::sim::{Fault, SimHost};

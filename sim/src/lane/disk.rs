@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sierradb::{Database, DatabaseOptions, PartitionId, Preallocate};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, PartitionId, Preallocate};
 use sierradb_io::sim::{CrashKind, Fault, SimHost, SurvivalRate, run_with};
 use sierradb_io::{Prng, Site};
 
@@ -258,14 +259,10 @@ impl<'a> DiskRun<'a> {
     }
 
     /// Opens the store. Returns `None` if opening fails and an injected fault can explain it.
-    async fn open(
-        &self,
-        io: sierradb_io::Io,
-        watch: &DiskObserver,
-    ) -> CheckResult<Option<Database>> {
+    async fn open(&self, io: sierradb_io::Io, watch: &DiskObserver) -> CheckResult<Option<Engine>> {
         let is_bounded = self.spec.trouble == FaultClass::Crashes;
         let read_limit = if is_bounded { self.startup_read_limit() } else { u64::MAX };
-        let opened = Database::open_with(io, &self.dir, self.options.clone()).await;
+        let opened = Engine::open_with(io, &self.dir, self.options.clone()).await;
         let is_healthy = matches!(self.spec.trouble, FaultClass::Crashes | FaultClass::Derived);
         let db = match opened {
             Ok(db) => db,
@@ -317,7 +314,7 @@ impl<'a> DiskRun<'a> {
     }
 
     /// Verifies the recovered state, then runs the clients for one boot.
-    async fn run_workload(&self, db: &Database, watch: &DiskObserver, cycle: u32) -> CheckResult {
+    async fn run_workload(&self, db: &Engine, watch: &DiskObserver, cycle: u32) -> CheckResult {
         if self.spec.trouble == FaultClass::Lying {
             self.check_recovered_ends(db)?;
         }
@@ -341,7 +338,7 @@ impl<'a> DiskRun<'a> {
     /// Checks that recovery reports no sequence beyond the end of the log. The check runs only if the disk loses all
     /// data that it falsely reported as synced, so that a prefix of the log remains. Buckets with sealed segments are
     /// skipped, because startup trusts their index files.
-    fn check_recovered_ends(&self, db: &Database) -> CheckResult {
+    fn check_recovered_ends(&self, db: &Engine) -> CheckResult {
         if self.spec.machine.survival != SurvivalRate::Permille(0) {
             return Ok(());
         }
@@ -368,7 +365,7 @@ impl<'a> DiskRun<'a> {
     /// Fills the disk, continues the workload, frees the space, and checks that appends succeed again.
     async fn test_full_disk(
         &self,
-        db: &Database,
+        db: &Engine,
         watch: &DiskObserver,
         client: &mut Client<'_>,
     ) -> CheckResult {

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb::removal::{Removal, Targets};
+use sierradb::internal::removal::{Removal, Targets};
+use sierradb::internal::{Engine, Feature};
 use sierradb::{
-    AppendError, AppendResult, Condition, Database, DatabaseOptions, EventRecord, ExpectedVersion,
-    Extension, Feature, NewEvent, PartitionId, ReadRange, Search, Selector, StreamId, Transaction,
+    AppendError, AppendResult, Condition, DatabaseOptions, EventRecord, ExpectedVersion, Extension,
+    NewEvent, PartitionId, ReadRange, Search, Selector, StreamId, Transaction,
 };
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target};
 use sierradb_io::{DiskOp, Prng};
@@ -119,15 +120,15 @@ pub(super) async fn run(host: &SimHost, options: DatabaseOptions, seed: u64) -> 
 }
 
 impl JobRun<'_> {
-    async fn open(&self) -> CheckResult<Database> {
+    async fn open(&self) -> CheckResult<Engine> {
         self.host.clear_faults();
-        Database::open_with(self.host.boot(), Path::new(DIR), self.options.clone())
+        Engine::open_with(self.host.boot(), Path::new(DIR), self.options.clone())
             .await
             .map_err(failed)
     }
 
     /// Appends to streams that change over time, so that most end in a sealed segment.
-    async fn fill(&mut self, db: &Database) -> CheckResult {
+    async fn fill(&mut self, db: &Engine) -> CheckResult {
         for _ in 0..self.rng.between(1, 30) {
             let sequence = self.events.len() as u64;
             let name = format!("s-{:03}", sequence / 12 + self.rng.below(3));
@@ -150,7 +151,7 @@ impl JobRun<'_> {
     }
 
     /// Appends a removal record. As in a server, the trimmed events of a stream are always its first ones.
-    async fn remove(&mut self, db: &Database) -> CheckResult {
+    async fn remove(&mut self, db: &Engine) -> CheckResult {
         let (last, kind) = (pick(&mut self.rng, &self.events), self.rng.below(8));
         let is_chosen = |it: &Event| match kind {
             0..3 => it.sequence % 29 == last.sequence % 29,
@@ -182,7 +183,7 @@ impl JobRun<'_> {
     }
 
     /// Ends the boot while jobs are waiting, running or failing.
-    async fn interrupt(&mut self, db: Database) {
+    async fn interrupt(&mut self, db: Engine) {
         let host = self.host;
         if self.rng.chance(1, 2) {
             self.fail(DiskOp::Open, OpFault::Errno(24), ".tmp");
@@ -208,7 +209,7 @@ impl JobRun<'_> {
     }
 
     /// Requires that all erasures finish without being repeated.
-    async fn check_redacted(&self, db: &Database) -> CheckResult {
+    async fn check_redacted(&self, db: &Engine) -> CheckResult {
         let status = db.removal_status(0).await.map_err(failed)?;
         let is_done = db.wait_until_redacted(0, status.notes, Duration::from_secs(100)).await;
         require(is_done, "erased", "pending", || format!("{status:?} after a restart"))?;
@@ -224,7 +225,7 @@ impl JobRun<'_> {
 
     /// Corrupts the same page of all index files, which also hits the fallback of a merged index, or makes reads fail.
     /// Lookups may then fail, but must not give a wrong answer.
-    async fn look_up_under_faults(&mut self, db: &Database) -> CheckResult {
+    async fn look_up_under_faults(&mut self, db: &Engine) -> CheckResult {
         let suffix = pick(&mut self.rng, &[".idx", ".idx", ".sdx", ".seg"]);
         let is_corrupt = suffix != ".seg" && self.rng.chance(2, 3);
         let offset = self.rng.below(4) * 4_096 + self.rng.below(64);
@@ -244,7 +245,7 @@ impl JobRun<'_> {
     }
 
     /// Sends a request that has to find a random event. The outer error is the store's, and the inner one a wrong answer.
-    async fn look_up(&mut self, db: &Database) -> CheckResult<CheckResult> {
+    async fn look_up(&mut self, db: &Engine) -> CheckResult<CheckResult> {
         let event = pick(&mut self.rng, &self.events);
         let (sequence, new_id) = (event.sequence, Uuid::from_u64_pair(2, self.rng.next_u64()));
         let range = ReadRange::from(sequence, 12);
@@ -331,7 +332,7 @@ impl JobRun<'_> {
     }
 }
 
-async fn append(db: &Database, transaction: Transaction) -> Result<AppendResult, AppendError> {
+async fn append(db: &Engine, transaction: Transaction) -> Result<AppendResult, AppendError> {
     for _ in 0..BUSY_RETRIES {
         match db.append_events(transaction.clone()).await {
             Err(AppendError::Busy { .. }) => global_sleep(Duration::from_millis(100)).await,

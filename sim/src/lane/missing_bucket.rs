@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::Prng;
 
 use super::disk::DiskRun;
@@ -30,7 +30,7 @@ impl DiskRun<'_> {
         for (path, _) in host.files().into_iter().filter(|(path, _)| path.starts_with(dir)) {
             host.remove_file(path);
         }
-        let opened = Database::open_with(host.boot(), &self.dir, self.options.clone()).await;
+        let opened = Engine::open_with(host.boot(), &self.dir, self.options.clone()).await;
         recovery::check_open_refused(opened.is_ok(), dir)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::Prng;
 
 use crate::config::FaultClass;
@@ -22,7 +22,7 @@ const SCAN_COUNT: usize = 256;
 ///
 /// # Errors
 /// Fails if the store reports an earlier position than a client has seen.
-pub async fn check_heads(world: &Oracle, db: &Database, watch: &DiskObserver) -> CheckResult {
+pub async fn check_heads(world: &Oracle, db: &Engine, watch: &DiskObserver) -> CheckResult {
     let client = Client::new(world, db, watch, Prng::new(0));
     let partitions: Vec<u16> =
         world.ledger.borrow().partitions().map(|(partition, _)| partition).collect();
@@ -44,7 +44,7 @@ pub async fn check_heads(world: &Oracle, db: &Database, watch: &DiskObserver) ->
 /// Fails if a result differs from the model, or from the events that the simulator's own log parser finds on disk.
 pub async fn check_all_data(
     world: &Oracle,
-    db: &Database,
+    db: &Engine,
     watch: &DiskObserver,
     by_id: usize,
 ) -> CheckResult {

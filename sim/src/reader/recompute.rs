@@ -6,7 +6,7 @@
 
 use std::any::Any;
 
-use sierradb::LoggedEvent;
+use sierradb::internal::LoggedEvent;
 use sierradb_io::sim::SimConfig;
 
 use super::{BucketFiles, LogReader};

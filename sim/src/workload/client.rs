@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use sierradb::{Database, PartitionId};
+use sierradb::PartitionId;
+use sierradb::internal::Engine;
 use sierradb_io::Prng;
 use uuid::Uuid;
 
@@ -21,7 +22,7 @@ use crate::violation::{CheckResult, Violation};
 #[derive(Debug)]
 pub struct Client<'a> {
     world: &'a Oracle,
-    db: &'a Database,
+    db: &'a Engine,
     watch: &'a DiskObserver,
     boot: u64,
     rng: Prng,
@@ -29,7 +30,7 @@ pub struct Client<'a> {
 
 impl<'a> Client<'a> {
     /// Creates a client that takes its random choices from `rng`.
-    pub fn new(world: &'a Oracle, db: &'a Database, watch: &'a DiskObserver, rng: Prng) -> Self {
+    pub fn new(world: &'a Oracle, db: &'a Engine, watch: &'a DiskObserver, rng: Prng) -> Self {
         Self { world, db, watch, boot: world.host.boot_count(), rng }
     }
 

@@ -1,9 +1,10 @@
 //! Converts between the simulator's own event and append types and those of the embedded store's API.
 
 use bytes::Bytes;
+use sierradb::internal::{EventDraft, IdOrigin};
 use sierradb::{
-    AppendError, AppendResult, CurrentVersion, Direction, EventDraft, EventName, EventRecord,
-    ExpectedVersion, IdOrigin, PartitionId, ReadRange, StreamId, Transaction,
+    AppendError, AppendResult, CurrentVersion, Direction, EventName, EventRecord, ExpectedVersion,
+    PartitionId, ReadRange, StreamId, Transaction,
 };
 use uuid::Uuid;
 

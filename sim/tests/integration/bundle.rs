@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use sierradb::{Database, DatabaseOptions, Transaction};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, Transaction};
 use sierradb_io::sim::{SimHost, run};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_server::bundle::{BundleArgs, BundleData, Redaction, run_debug_bundle};
@@ -20,7 +21,7 @@ const APPENDS: u128 = 30;
 /// Appends to a store, and returns the request log lines that a server would have written.
 async fn fill(host: &SimHost) -> Vec<Value> {
     let options = DatabaseOptions { partition_count: 2, segment_size_bytes: 64 << 10, ..small(1) };
-    let store = Database::open_with(host.boot(), Path::new(DIR), options).await.expect("it opens");
+    let store = Engine::open_with(host.boot(), Path::new(DIR), options).await.expect("it opens");
     let mut ops = Vec::new();
     for number in 1..=APPENDS {
         let key = default_partition_key(b"orders");

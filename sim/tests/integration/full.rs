@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use sierradb::{AppendError, AppendResult, Arrival, PartitionId, ReadRange, Transaction};
+use sierradb::internal::Arrival;
+use sierradb::{AppendError, AppendResult, PartitionId, ReadRange, Transaction};
 use sierradb_cluster::Node;
 use sierradb_io::sim::{Fault, search_size};
 use sierradb_io::{Io, NodeId};

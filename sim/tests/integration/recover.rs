@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sierradb::backup::Fork;
-use sierradb::replica::{Members, Membership};
-use sierradb::{Database, DatabaseOptions, PartitionId, ReadRange, Transaction};
+use sierradb::internal::Engine;
+use sierradb::internal::replica::{Members, Membership};
+use sierradb::{DatabaseOptions, PartitionId, ReadRange, Transaction};
 use sierradb_cluster::{BootstrapMode, IntegrityReport, Node, NodeOptions, QuorumRecovery};
 use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, SimHost, search_size};
@@ -93,7 +94,7 @@ async fn recover(io: Io) {
     recovery.run(&integrity, &mut |_| {}).await.expect("it is recovered");
 }
 
-async fn read_all(database: &Database) -> Events {
+async fn read_all(database: &Engine) -> Events {
     let mut events = Events::new();
     for partition in 0..BUCKETS {
         let all = ReadRange::from(0, 1_000_000);
@@ -139,7 +140,7 @@ fn recovery_from_a_majority_keeps_all_acknowledged_events_despite_crashes() {
                 );
                 let fork = Fork::load(&io, dir).await.expect("it has a history");
                 assert_eq!(&fork, uninterrupted, "seed {seed}, operation {operation}");
-                let database = Database::open_with(io, dir, options()).await.expect("it is alone");
+                let database = Engine::open_with(io, dir, options()).await.expect("it is alone");
                 assert_ne!(database.identity(), fork.parent);
                 let events = read_all(&database).await;
                 let lost = answered.iter().find(|(place, id)| events.get(place) != Some(id));
@@ -182,8 +183,7 @@ fn recovery_combines_logs_that_are_corrupt_in_different_entries() {
             recovery.close().await;
             if has_copy {
                 recover(io.clone()).await;
-                let events =
-                    read_all(&Database::open_with(io, dir, options()).await.unwrap()).await;
+                let events = read_all(&Engine::open_with(io, dir, options()).await.unwrap()).await;
                 assert_eq!(answered.iter().find(|(place, id)| events.get(place) != Some(id)), None);
             }
         });
@@ -198,7 +198,7 @@ fn recovery_reports_a_partly_copied_replica_as_incomplete() {
         let (io, dir) = (host.boot(), Path::new("/data"));
         let none = Members { own: 1, voters: BTreeMap::new() };
         let (database, _) =
-            Database::open_all_replicas(io.clone(), dir, options(), none).await.unwrap();
+            Engine::open_all_replicas(io.clone(), dir, options(), none).await.unwrap();
         database.remove_replica(1).await.unwrap();
         let (id, voters) = (3 << 32 | 1, vec![2, 3, 4]);
         let invited =
@@ -225,7 +225,7 @@ fn a_bucket_accepts_appends_after_a_shorter_copy_has_replaced_its_corrupt_log() 
         assert_eq!((salvage.source, salvage.reached.is_some()), (Some("/0".into()), true));
         let integrity = recovery.verify(&mut |_| {}).await.unwrap();
         recovery.run(&integrity, &mut |_| {}).await.unwrap();
-        let database = Database::open_with(io, dir, options()).await.unwrap();
+        let database = Engine::open_with(io, dir, options()).await.unwrap();
         database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap();
     });
 }
@@ -261,7 +261,7 @@ fn a_truncated_log_that_no_copy_replaces_still_refuses_appends() {
             assert!(recovery.plan()[0].ends_in_corruption);
             let integrity = recovery.verify(&mut |_| {}).await.unwrap();
             recovery.run(&integrity, &mut |_| {}).await.unwrap();
-            let database = Database::open_with(io, dir, options()).await.unwrap();
+            let database = Engine::open_with(io, dir, options()).await.unwrap();
             database.append_events(event(Uuid::from_u64_pair(9, 0), 0)).await.unwrap_err();
             true
         })

@@ -4,8 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb::removal::{Removal, Targets};
-use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
+use sierradb::internal::removal::{Removal, Targets};
+use sierradb::internal::{Arrival, Feature};
+use sierradb::{AppendError, ExpectedVersion};
 use sierradb_cluster::Node;
 use sierradb_io::sim::{Fault, search_size};
 use sierradb_io::{Io, NodeId};

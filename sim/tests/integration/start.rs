@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use sierradb::{Arrival, DatabaseOptions, PendingAppend, Transaction};
+use sierradb::internal::Arrival;
+use sierradb::{DatabaseOptions, PendingAppend, Transaction};
 use sierradb_cluster::Node;
 use sierradb_io::sim::search_size;
 use sim::lane::replica::{NodeEnv, ReplicaSpec};

@@ -8,7 +8,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
-use sierradb::{AppendError, AppendResult, Arrival, PartitionId, Transaction};
+use sierradb::internal::Arrival;
+use sierradb::{AppendError, AppendResult, PartitionId, Transaction};
 
 use crate::base::knobs::{PARCEL_APPENDS, PARCEL_BYTES};
 use crate::base::lock;

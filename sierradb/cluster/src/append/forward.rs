@@ -27,7 +27,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::{AppendError, AppendResult, Arrival, PendingAppend, Transaction};
+use sierradb::internal::Arrival;
+use sierradb::{AppendError, AppendResult, PendingAppend, Transaction};
 use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
 

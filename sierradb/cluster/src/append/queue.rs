@@ -17,7 +17,8 @@ mod recompute;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use sierradb::{Arrival, PartitionId, Transaction};
+use sierradb::internal::Arrival;
+use sierradb::{PartitionId, Transaction};
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::{Io, NodeId, Shutdown, TaskName, site};
 
 use super::limits::CALL_TIMEOUT;
@@ -18,7 +18,7 @@ pub(crate) struct NodeContext {
     pub(crate) boot_id: u64,
     pub(crate) io: Io,
     /// The internal database handle, which can also read notes (internal log records).
-    pub(crate) database: Database,
+    pub(crate) database: Engine,
     pub(crate) append_timeout: Duration,
     pub(crate) stop: Shutdown,
     /// Fires when shutdown begins. The node then requests no more leaderships.

@@ -3,7 +3,7 @@
 //! Ids are therefore unique without a counter, and no list of removed replicas is needed. A cluster's initial replicas
 //! belong to change 0, so their ids equal their node ids.
 
-use sierradb::replica::Membership;
+use sierradb::internal::replica::Membership;
 use sierradb_io::NodeId;
 
 /// Returns the id of the replica that membership change `number` adds on `node`.

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use sierradb::note::NoteStream;
+use sierradb::internal::note::NoteStream;
 use sierradb::{AppendError, ReadError, ReadRange};
 use sierradb_io::site;
 

@@ -22,8 +22,9 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::try_join_all;
-use sierradb::note::{self, NoteStream};
-use sierradb::{AppendError, ExpectedVersion, Feature, Features, ReadRange};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Feature, Features};
+use sierradb::{AppendError, ExpectedVersion, ReadRange};
 use sierradb_io::{NodeId, site};
 
 use crate::append::AppendRouter;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use sierradb::replica::Membership;
+use sierradb::internal::replica::Membership;
 use sierradb_io::{LinkEpoch, Mono, NodeId, site};
 
 use crate::base::limits::{RECONCILE_INTERVAL, REPORT_INTERVAL};

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use sierradb::replica::{LogStart, Membership, ReplicaLog, Standing};
+use sierradb::internal::replica::{LogStart, Membership, ReplicaLog, Standing};
 use sierradb_io::{NodeId, TaskName, site};
 
 use crate::base::limits::{HOST_RETRY_DELAY, MAX_COPIES};

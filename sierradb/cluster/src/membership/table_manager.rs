@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sierradb::ReadError;
-use sierradb::replica::ReplicaEntry;
+use sierradb::internal::replica::ReplicaEntry;
 use sierradb_io::{Mono, NodeId, mutant, site};
 use tokio::sync::Notify;
 

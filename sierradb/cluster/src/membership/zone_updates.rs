@@ -9,7 +9,7 @@
 //! A table has zones only after all nodes have enabled the feature, because an older release would compute a different
 //! placement from it.
 
-use sierradb::Feature;
+use sierradb::internal::Feature;
 
 use super::{EnableError, TableManager};
 use crate::base::limits::{CALL_TIMEOUT, TABLE_TIMEOUT};

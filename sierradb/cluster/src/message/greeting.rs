@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::Features;
+use sierradb::internal::Features;
 use sierradb_io::NodeId;
 use uuid::Uuid;
 

@@ -17,7 +17,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft::eraftpb::{Entry, Message, MessageType};
-use sierradb::replica::{EntryError, ReplicaEntry};
+use sierradb::internal::replica::{EntryError, ReplicaEntry};
 
 use crate::base::limits::MAX_CONTEXT_BYTES;
 use crate::replica::log_storage::into_raft;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sierradb::replica::Membership;
+use sierradb::internal::replica::Membership;
 
 use crate::base::Reserved;
 

@@ -6,9 +6,10 @@
 use bytes::{Buf, Bytes, BytesMut, TryGetError};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use sierradb::internal::BackupReports;
 use sierradb::{
-    AppendError, AppendResult, AppendedEvent, BackupReports, CurrentVersion, ExpectedVersion,
-    PartitionId, ReadError, StreamId,
+    AppendError, AppendResult, AppendedEvent, CurrentVersion, ExpectedVersion, PartitionId,
+    ReadError, StreamId,
 };
 use smallvec::SmallVec;
 use uuid::Uuid;

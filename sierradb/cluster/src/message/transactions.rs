@@ -17,9 +17,8 @@
 //! frame. Conditions are sent separately, as [`WireConditions`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use sierradb::{
-    EventDraft, EventName, ExpectedVersion, IdOrigin, InvalidTransaction, StreamId, Transaction,
-};
+use sierradb::internal::{EventDraft, IdOrigin};
+use sierradb::{EventName, ExpectedVersion, InvalidTransaction, StreamId, Transaction};
 use uuid::Uuid;
 
 use super::filter::WireConditions;
@@ -196,7 +195,8 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use sierradb::{Condition, Selector, encode_tags};
+    use sierradb::internal::encode_tags;
+    use sierradb::{Condition, Selector};
 
     use super::*;
     use crate::message::rpc::Envelope;

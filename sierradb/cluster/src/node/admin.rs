@@ -1,6 +1,6 @@
 //! The methods of [`Node`] that change the cluster: its nodes, its moves and its feature flags.
 
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_io::NodeId;
 use uuid::Uuid;
 

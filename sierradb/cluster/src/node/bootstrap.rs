@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::{Class, ClusterLink, Io, LinkEpoch, LinkEvent, Mono, NodeId, Shutdown, site};
 use uuid::Uuid;
 
@@ -86,7 +86,7 @@ impl From<ClusterFileError> for JoinError {
 /// A data directory that is not a cluster member yet.
 pub(crate) struct JoiningNode<'a> {
     pub(crate) io: &'a Io,
-    pub(crate) database: &'a Database,
+    pub(crate) database: &'a Engine,
     pub(crate) link: &'a dyn ClusterLink,
     pub(crate) options: &'a NodeOptions,
     pub(crate) record: &'a mut ClusterFile,

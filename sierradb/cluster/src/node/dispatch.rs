@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb::Feature;
 use sierradb::backup::LogPlace;
-use sierradb::replica::EntryPlace;
+use sierradb::internal::Feature;
+use sierradb::internal::replica::EntryPlace;
 use sierradb_io::{Class, LinkEpoch, LinkEvent, NodeId, site};
 
 use super::handle::NodeParts;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Snapshot};
+use sierradb::internal::{Arrival, Feature, Horizon, Subject, TimedEvent};
 use sierradb::{
-    AppendError, AppendResult, Arrival, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
-    Horizon, Matches, PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Subject,
-    TimedEvent, Transaction, Visited,
+    AppendError, AppendResult, EventBatch, EventPlace, EventRecord, EventVisitor, Matches,
+    PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Transaction, Visited,
 };
 use uuid::Uuid;
 
@@ -180,7 +180,7 @@ impl Node {
         self.parts.reads.ordered_horizon()
     }
 
-    /// Reads events with their append times like [`Database::read_timed`](sierradb::Database::read_timed), from another
+    /// Reads events with their append times like [`Engine::read_timed`](sierradb::internal::Engine::read_timed), from another
     /// node if necessary. `range` must begin with a committed event.
     ///
     /// # Errors
@@ -276,7 +276,6 @@ impl Node {
     }
 
     /// Sends the local database's times of the last backups to the other nodes, without waiting for them.
-    #[doc(hidden)]
     pub fn share_last_backups(&self) {
         self.parts.backups.send_last_backups(&self.parts.peers.connected());
     }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use sierradb::Database;
-use sierradb::replica::{Membership, ReplicaLog};
+use sierradb::internal::Engine;
+use sierradb::internal::replica::{Membership, ReplicaLog};
 use sierradb_io::{ClusterLink, Io, NodeId, Shutdown, TaskName, site};
 use uuid::Uuid;
 
@@ -44,7 +44,7 @@ pub(super) struct NodeParts {
     pub(super) features: Arc<FeatureFlags>,
     pub(super) table: Arc<TableManager>,
     /// The database handle that `Node::database` returns. It cannot read notes (internal log records).
-    public_database: Database,
+    public_database: Engine,
     /// Whether the server must compare its authentication settings with its peers' at this startup.
     pub(super) is_auth_unchecked: bool,
     /// Fires once the server has compared its authentication settings with its peers' settings.
@@ -62,7 +62,7 @@ impl Node {
     pub(super) fn run(
         io: Io,
         link: Arc<dyn ClusterLink>,
-        database: Database,
+        database: Engine,
         logs: Vec<ReplicaLog>,
         trust: PeerTrust,
         options: &NodeOptions,
@@ -159,7 +159,7 @@ impl Node {
     }
 
     /// Returns the local database, for operations that need no consensus.
-    pub fn database(&self) -> &Database {
+    pub fn database(&self) -> &Engine {
         &self.parts.public_database
     }
 

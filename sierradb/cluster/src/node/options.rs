@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sierradb::{DatabaseOptions, Feature};
+use sierradb::DatabaseOptions;
+use sierradb::internal::Feature;
 use sierradb_io::Io;
 use uuid::Uuid;
 

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb::replica::{Members, ReplicaLog};
-use sierradb::{Database, DatabaseOptions, Feature, OpenError};
+use sierradb::internal::replica::{Members, ReplicaLog};
+use sierradb::internal::{Engine, Feature};
+use sierradb::{DatabaseOptions, OpenError};
 use sierradb_io::{ClusterLink, Io, LinkEpoch, NodeId, Shutdown};
 use uuid::Uuid;
 
@@ -70,7 +71,7 @@ pub enum StartError {
 pub struct OpenNode {
     io: Io,
     options: NodeOptions,
-    database: Database,
+    database: Engine,
     logs: Vec<ReplicaLog>,
     record: ClusterFile,
     charter: ClusterSpec,
@@ -118,7 +119,7 @@ impl Node {
     /// # Errors
     /// Fails with [`JoinError::NotEmpty`] if it holds log entries.
     pub async fn require_empty(io: &Io, dir: &Path) -> Result<(), StartError> {
-        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        let Some(options) = Engine::sizes_of(io, dir).await? else { return Ok(()) };
         open_empty(io, dir, options).await?.close().await;
         Ok(())
     }
@@ -129,10 +130,10 @@ impl Node {
     /// # Errors
     /// Fails with a [`StartError`], after releasing the directory lock. Repeating the call continues the work.
     pub async fn remove_empty_replicas(io: &Io, dir: &Path) -> Result<(), StartError> {
-        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        let Some(options) = Engine::sizes_of(io, dir).await? else { return Ok(()) };
         let members = Members { own: 0, voters: BTreeMap::new() };
         let (database, mut logs) =
-            Database::open_all_replicas(io.clone(), dir, options, members).await?;
+            Engine::open_all_replicas(io.clone(), dir, options, members).await?;
         logs.retain(|log| log.is_empty() && log.members_at_start().voters == [1]);
         let buckets: Vec<u16> = logs.into_iter().map(|log| log.bucket_id()).collect();
         let removed = async {
@@ -175,10 +176,9 @@ impl Node {
     /// # Errors
     /// Fails with a [`StartError`], after releasing the directory lock. Repeating the call continues the work.
     pub async fn reset_removed(io: &Io, dir: &Path) -> Result<(), StartError> {
-        let Some(options) = Database::sizes_of(io, dir).await? else { return Ok(()) };
+        let Some(options) = Engine::sizes_of(io, dir).await? else { return Ok(()) };
         let members = Members { own: 0, voters: BTreeMap::new() };
-        let (database, logs) =
-            Database::open_all_replicas(io.clone(), dir, options, members).await?;
+        let (database, logs) = Engine::open_all_replicas(io.clone(), dir, options, members).await?;
         let buckets: Vec<u16> = logs.into_iter().map(|log| log.bucket_id()).collect();
         let reset = async {
             // Check again, because the directory was not locked when the caller read its record.
@@ -213,7 +213,7 @@ impl Node {
         let members = initial_replicas(own, table, &options, &charter);
         let settings = options.database.clone();
         let (database, logs) =
-            Database::open_all_replicas(io.clone(), dir, settings, members).await?;
+            Engine::open_all_replicas(io.clone(), dir, settings, members).await?;
         let record = ClusterFile::new(own, random_id(&io));
         let mut node = OpenNode { io, options, database, logs, record, charter };
         match node.record_startup(found).await {
@@ -245,7 +245,7 @@ impl OpenNode {
     }
 
     /// Returns the local database.
-    pub fn database(&self) -> &Database {
+    pub fn database(&self) -> &Engine {
         &self.database
     }
 
@@ -459,9 +459,9 @@ impl OpenNode {
     }
 }
 
-async fn open_empty(io: &Io, dir: &Path, options: DatabaseOptions) -> Result<Database, StartError> {
+async fn open_empty(io: &Io, dir: &Path, options: DatabaseOptions) -> Result<Engine, StartError> {
     let members = Members { own: 0, voters: BTreeMap::new() };
-    let (database, logs) = Database::open_all_replicas(io.clone(), dir, options, members).await?;
+    let (database, logs) = Engine::open_all_replicas(io.clone(), dir, options, members).await?;
     if logs.iter().all(ReplicaLog::is_empty) {
         return Ok(database);
     }
@@ -525,7 +525,7 @@ fn initial_replicas(
 
 #[cfg(test)]
 mod tests {
-    use sierradb::replica::Standing;
+    use sierradb::internal::replica::Standing;
     use sierradb_io::sim::{
         CrashKind, CrashPoint, MetadataOrder, SectorWrites, SimConfig, SimHost, run_with,
         search_size,

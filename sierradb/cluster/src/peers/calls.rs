@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::Either;
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::{Class, ClusterLink, Fut, Io, LinkEpoch, NodeId, SendError, TaskName};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -30,7 +30,7 @@ pub(crate) struct RpcEndpoint {
     io: Io,
     link: Arc<dyn ClusterLink>,
     /// The local database. Outgoing messages carry its order clock (the clock that orders events across buckets).
-    database: Database,
+    database: Engine,
     state: Mutex<CallTable>,
     /// Notified when an in-flight append batch has been answered.
     batch_finished: Notify,
@@ -82,7 +82,7 @@ impl Drop for InFlightBatch {
 
 impl RpcEndpoint {
     /// Starts request numbers at a random value, so that a reply to a request from before a restart matches no new one.
-    pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>, database: Database) -> Self {
+    pub(crate) fn new(io: &Io, link: Arc<dyn ClusterLink>, database: Engine) -> Self {
         let last_number = io.entropy().stream("calls", 0).next_u64() / 2;
         let state = Mutex::new(CallTable { last_number, ..CallTable::default() });
         Self {
@@ -296,13 +296,13 @@ mod tests {
         }
     }
 
-    async fn open(io: &Io) -> Database {
+    async fn open(io: &Io) -> Engine {
         let options = DatabaseOptions {
             segment_size_bytes: 64 << 10,
             min_free_bytes: 0,
             ..DatabaseOptions::default()
         };
-        Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap()
+        Engine::open_with(io.clone(), Path::new("/data"), options).await.unwrap()
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use sierradb::{Database, Matches, PartitionId, ReadError, ReadRange, Search};
+use sierradb::internal::Engine;
+use sierradb::{Matches, PartitionId, ReadError, ReadRange, Search};
 use sierradb_io::site;
 
 use super::ReadMode;
@@ -49,7 +50,7 @@ impl ReadRouter {
     /// only the start of the range.
     pub(super) async fn search_for_peer(
         &self,
-        database: &Database,
+        database: &Engine,
         partition: PartitionId,
         search: WireSearch,
         range: ReadRange,

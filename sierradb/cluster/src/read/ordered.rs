@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
-use sierradb::{ClosedBucket, Horizon, PartitionId, ReadError, ReadRange, TimedEvent};
+use sierradb::internal::{ClosedBucket, Horizon, TimedEvent};
+use sierradb::{PartitionId, ReadError, ReadRange};
 use sierradb_io::{NodeId, site};
 
 use super::router::{ReadRouter, all_failed_error};

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use sierradb::{EventVisitor, Feature, PartitionId, ReadError, ReadRange, Subject, Visited};
+use sierradb::internal::{Feature, Subject};
+use sierradb::{EventVisitor, PartitionId, ReadError, ReadRange, Visited};
 
 use super::{ReadMode, ReadRouter};
 use crate::message::ReadRequest;

@@ -9,7 +9,7 @@
 
 use std::ops::RangeInclusive;
 
-use sierradb::replica::{Fingerprint, ReplicaLog};
+use sierradb::internal::replica::{Fingerprint, ReplicaLog};
 
 use crate::base::knobs::COMPARED_ENTRIES;
 

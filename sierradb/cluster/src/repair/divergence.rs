@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use futures_util::future::{join4, select_all};
 use sierradb::PartitionId;
-use sierradb::replica::Fingerprint;
+use sierradb::internal::replica::Fingerprint;
 use sierradb_io::{Io, Mono, NodeId, site};
 
 use super::Repairer;

@@ -9,7 +9,9 @@
 
 use std::sync::Arc;
 
-use sierradb::replica::{EntryPlace, EntrySource, MendError, ReplicaEntry, SegmentRepair};
+use sierradb::internal::replica::{
+    EntryPlace, EntrySource, MendError, ReplicaEntry, SegmentRepair,
+};
 use sierradb_io::{NodeId, Shutdown, TaskName, mutant};
 use tokio::sync::oneshot;
 

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use sierradb::replica::{EntryPlace, EntrySource, ReplicaEntry};
+use sierradb::internal::replica::{EntryPlace, EntrySource, ReplicaEntry};
 use sierradb_io::{Fut, NodeId, Shutdown, TaskName};
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use sierradb::replica::{
+use sierradb::internal::replica::{
     EntryPlace, EntrySource, LogStart, ReplicaEntry, ReplicaLog, SegmentRepair,
 };
 use sierradb_io::{DiskError, Fut};
@@ -127,7 +127,7 @@ pub(super) async fn scan_segment(
         };
         match segment_repair.write(&entry).await {
             Ok(()) => {}
-            Err(sierradb::replica::MendError::Disk(error)) => return Err(error.into()),
+            Err(sierradb::internal::replica::MendError::Disk(error)) => return Err(error.into()),
             Err(_) => return Ok(ScanResult::Unrepairable(offset)),
         }
         if matches!(scanned, ScanResult::Intact) {

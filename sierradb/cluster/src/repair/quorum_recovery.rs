@@ -11,9 +11,12 @@
 use std::path::{Path, PathBuf};
 
 use sierradb::backup::Fork;
+use sierradb::internal::Feature;
+use sierradb::internal::replica::{
+    LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing,
+};
 use sierradb::repair::{RepairError, accept_log_end, renew_identity};
-use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry, ReplicaLog, Standing};
-use sierradb::{Feature, OpenError, PartitionId, ReadError, VerifyError};
+use sierradb::{OpenError, PartitionId, ReadError, VerifyError};
 use sierradb_io::{DiskError, Io};
 use uuid::Uuid;
 

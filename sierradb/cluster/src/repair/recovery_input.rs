@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use sierradb::replica::{LogStart, Members, ReplicaLog, Standing};
-use sierradb::{Database, DatabaseOptions, OpenError, VerifyDepth, VerifyOptions, verify};
+use sierradb::internal::Engine;
+use sierradb::internal::replica::{LogStart, Members, ReplicaLog, Standing};
+use sierradb::{DatabaseOptions, OpenError, VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{Io, NodeId};
 
 use super::RecoveryError;
@@ -17,7 +18,7 @@ use crate::peers::ClusterFile;
 pub(super) struct RecoveryInput {
     pub(super) dir: PathBuf,
     pub(super) record: ClusterFile,
-    pub(super) database: Database,
+    pub(super) database: Engine,
     pub(super) logs: Vec<(ReplicaLog, LogStart)>,
     /// For each log with a corrupt tail, the highest index that it is known to have reached.
     pub(super) reached: BTreeMap<u16, u64>,
@@ -28,7 +29,7 @@ impl RecoveryInput {
     /// Opens `dir`, which must be another directory of the same cluster as those in `opened`.
     pub(super) async fn open(io: &Io, dir: &Path, opened: &[Self]) -> Result<Self, RecoveryError> {
         let no_member = || RecoveryError::NoMember { dir: dir.to_owned() };
-        let options = Database::sizes_of(io, dir).await?.ok_or_else(no_member)?;
+        let options = Engine::sizes_of(io, dir).await?.ok_or_else(no_member)?;
         let record = ClusterFile::load(io, dir).await.map_err(|error| RecoveryError::Failed {
             cause: format!(
                 "{}: {error}. Keep this directory, and recover the others without it",
@@ -196,10 +197,10 @@ async fn open_logs(
     io: &Io,
     dir: &Path,
     options: &DatabaseOptions,
-) -> Result<(Database, Vec<(ReplicaLog, LogStart)>), OpenError> {
+) -> Result<(Engine, Vec<(ReplicaLog, LogStart)>), OpenError> {
     let members = Members { own: 0, voters: BTreeMap::new() };
     let (database, logs) =
-        Database::open_all_replicas(io.clone(), dir, options.clone(), members).await?;
+        Engine::open_all_replicas(io.clone(), dir, options.clone(), members).await?;
     let logs = logs.into_iter().filter_map(|log| log.take_start().map(|start| (log, start)));
     Ok((database, logs.collect()))
 }

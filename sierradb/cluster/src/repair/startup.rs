@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sierradb::replica::{LogStart, Standing};
+use sierradb::internal::replica::{LogStart, Standing};
 use sierradb_io::{Mono, site};
 
 use super::Repairer;

@@ -10,7 +10,7 @@
 
 use std::sync::atomic::Ordering;
 
-use sierradb::replica::{LogStart, Order, ReplicaEntry, Standing};
+use sierradb::internal::replica::{LogStart, Order, ReplicaEntry, Standing};
 use sierradb_io::site;
 use tokio::sync::oneshot;
 

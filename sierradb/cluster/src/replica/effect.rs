@@ -1,7 +1,7 @@
 //! The inputs of a replica, and the effects that it can request.
 
 use raft::eraftpb::{Message, MessageType};
-use sierradb::replica::{Membership, Order, ReplicaEntry};
+use sierradb::internal::replica::{Membership, Order, ReplicaEntry};
 
 use super::member_change::ChangeProposal;
 use crate::replica::log_storage::FetchRequest;

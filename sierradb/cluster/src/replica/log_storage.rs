@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
-use sierradb::replica::{LogStart, Membership, ReplicaEntry};
+use sierradb::internal::replica::{LogStart, Membership, ReplicaEntry};
 
 use crate::base::knobs::{
     FETCH_CONTEXTS, MAX_COMMITTED_BYTES, MAX_MESSAGE_BYTES, RING_BYTES, RING_SPARE_BYTES,

@@ -12,7 +12,7 @@
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry};
 use raft::{INVALID_ID, StateRole};
-use sierradb::replica::{Membership, ReplicaEntry};
+use sierradb::internal::replica::{Membership, ReplicaEntry};
 
 use super::effect::Effect;
 use super::state_machine::Replica;

@@ -41,7 +41,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, NO_LIMIT, RawNode, ReadOnlyOption, StateRole};
-use sierradb::replica::{LogStart, Membership, Order, ReplicaEntry};
+use sierradb::internal::replica::{LogStart, Membership, Order, ReplicaEntry};
 use sierradb_io::MutantFlag;
 
 use super::effect::{Effect, Input};

@@ -1,10 +1,9 @@
-use std::assert_matches;
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, MessageType};
-use sierradb::replica::{LogStart, Membership, ReplicaEntry, Standing};
+use sierradb::internal::replica::{LogStart, Membership, ReplicaEntry, Standing};
 use tracing::{Dispatch, span};
 
 use super::{ChangeProposal, Effect, Input, Message, Replica};
@@ -154,7 +153,7 @@ fn a_leader_sends_a_new_commit_index_once_and_only_to_followers_that_have_the_en
     replica.send_commit_index(&mut effects);
     replica.send_commit_index(&mut effects);
     // Index 2 is the new term's no-op, which replica 3 has not acknowledged.
-    assert_matches!(effects.as_slice(), [Effect::Send(it)] if (it.to, it.commit) == (2, 2));
+    assert!(matches!(effects.as_slice(), [Effect::Send(it)] if (it.to, it.commit) == (2, 2)));
 }
 
 /// After a power loss, the replica would not remember the term, and could vote for another leader in it.

@@ -24,7 +24,7 @@ mod recompute;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::replica::LogStart;
+use sierradb::internal::replica::LogStart;
 use sierradb_io::{Clock, ClusterLink, Fut, Io, Mono, Shutdown, mutant_flag, site};
 use tokio::sync::oneshot;
 

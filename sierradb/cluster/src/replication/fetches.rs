@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use sierradb::replica::ReplicaEntry;
+use sierradb::internal::replica::ReplicaEntry;
 use sierradb_io::Fut;
 
 use crate::base::knobs::MAX_FETCHES;

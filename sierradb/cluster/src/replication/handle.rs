@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use sierradb::replica::{Membership, ReplicaLog};
+use sierradb::internal::replica::{Membership, ReplicaLog};
 use sierradb_io::Shutdown;
 use tokio::sync::{Notify, oneshot};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use sierradb::replica::Membership;
+use sierradb::internal::replica::Membership;
 use sierradb_io::NodeId;
 use tokio::sync::Notify;
 

@@ -8,7 +8,8 @@
 //! A backup contains only the logs. The founding nodes therefore also record the rule in the log of bucket 0 before
 //! they first serve clients.
 
-use sierradb::{Database, KeyRule};
+use sierradb::KeyRule;
+use sierradb::internal::Engine;
 use uuid::Uuid;
 
 use super::ClusterSpec;
@@ -34,7 +35,7 @@ impl ClusterSpec {
     }
 
     /// Adopts the key rule of `database`, for a cluster that is being created from that database.
-    pub(crate) fn adopt_key_rule(&mut self, database: &Database) {
+    pub(crate) fn adopt_key_rule(&mut self, database: &Engine) {
         self.cluster = Uuid::from_u128(with_key_rule(self.cluster.as_u128(), database.key_rule()));
     }
 }

@@ -35,7 +35,7 @@ mod recompute;
 
 use std::cmp::Reverse;
 
-use sierradb::replica::{MAX_CHANGED_MEMBERS, Membership};
+use sierradb::internal::replica::{MAX_CHANGED_MEMBERS, Membership};
 use sierradb_io::NodeId;
 
 use super::Zones;

@@ -1,7 +1,8 @@
 //! Generates benchmark transactions with one 256-byte event each, and ten events per stream.
 
 use bytes::Bytes;
-use sierradb::{EventDraft, EventName, ExpectedVersion, IdOrigin, StreamId, Transaction};
+use sierradb::internal::{EventDraft, IdOrigin};
+use sierradb::{EventName, ExpectedVersion, StreamId, Transaction};
 use uuid::Uuid;
 
 /// Bytes of an event's payload.

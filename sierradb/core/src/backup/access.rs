@@ -18,7 +18,7 @@ use crate::index::removed::frames::has_notes;
 use crate::repair::visit_readable_frames;
 use crate::segment::event_codec::decode_events;
 use crate::segment::frame::Frame;
-use crate::store::database::Database;
+use crate::store::engine::Engine;
 use crate::{Direction, EventRecord, ReadRange};
 
 /// The notes about access in a backup, newest first. Unreadable ones are left out.
@@ -106,7 +106,7 @@ impl AccessNotes {
     }
 
     /// Adds the notes of the restored `database` to the result of [`Self::after`].
-    pub(super) async fn with_restored(self, database: &Database) -> Self {
+    pub(super) async fn with_restored(self, database: &Engine) -> Self {
         let (users, has_later_users) = merge(database, NoteStream::Users, self.users).await;
         let (features, _) = merge(database, NoteStream::Features, self.features).await;
         Self { users, features, has_later_users, ..self }
@@ -118,7 +118,7 @@ const MAX_NOTES: usize = 2_048;
 
 /// Returns the notes of `stream` in `database` and `later`, newest first, and whether `database` lacks some of them.
 async fn merge(
-    database: &Database,
+    database: &Engine,
     stream: NoteStream,
     mut later: Vec<EventRecord>,
 ) -> (Vec<EventRecord>, bool) {

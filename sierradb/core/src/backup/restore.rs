@@ -40,7 +40,7 @@ use crate::repair::{HoleLoss, RemovalLoss};
 use crate::replica::Membership;
 use crate::segment::file::{ActiveSegment, SegmentFile};
 use crate::segment::frame::{self, Frame};
-use crate::store::database::Database;
+use crate::store::engine::Engine;
 
 /// Options that select the snapshot to restore and how corruption is handled.
 #[derive(Debug, Clone, Copy, Default)]
@@ -478,10 +478,10 @@ async fn finish_committed(
     Ok(restored)
 }
 
-async fn open_db(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Database, OpenError> {
+async fn open_db(io: &Io, dir: &Path, sizes: &DatabaseOptions) -> Result<Engine, OpenError> {
     let options =
         DatabaseOptions { preallocate: Preallocate::Reserve, min_free_bytes: 0, ..*sizes };
-    Database::open_with(io.clone(), dir, options).await
+    Engine::open_with(io.clone(), dir, options).await
 }
 
 /// Opens the database and waits for its indexes, so that clients do not have to wait for them at the first start.
@@ -490,7 +490,7 @@ async fn open_indexed(
     dir: &Path,
     sizes: &DatabaseOptions,
     on_report: OnReport<'_>,
-) -> Result<Database, OpenError> {
+) -> Result<Engine, OpenError> {
     let opened = async {
         let database = open_db(io, dir, sizes).await?;
         // Startup leaves the newest full segments to be sealed in the background. If that fails, as on a full disk, the
@@ -535,11 +535,11 @@ async fn index_progress(io: &Io, dir: &Path, bucket_count: u16) -> Report {
     Report::Indexing { bytes, total_bytes }
 }
 
-fn count_events(database: &Database) -> Result<Vec<u64>, BackupError> {
+fn count_events(database: &Engine) -> Result<Vec<u64>, BackupError> {
     (0..database.bucket_count()).map(|bucket_id| Ok(database.count_events(bucket_id)?)).collect()
 }
 
-fn fork_record(database: &Database, snapshot: &Snapshot) -> Fork {
+fn fork_record(database: &Engine, snapshot: &Snapshot) -> Fork {
     let next = |partition| database.store.feed.watermark(PartitionId::new(partition));
     let next_sequences = (0..snapshot.partition_count).map(next).collect();
     Fork { parent: snapshot.database, next_sequences }

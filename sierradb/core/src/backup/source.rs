@@ -16,9 +16,20 @@ use crate::index::lookup::Segments;
 use crate::segment::file::{ActiveSegment, FIRST_FRAME_OFFSET};
 use crate::segment::frame::{self, FrameError, FrameHeader};
 use crate::store::database::Database;
+use crate::store::engine::Engine;
 
 /// Backs up a standalone database. A cluster is backed up through one of its nodes instead.
 impl Origin for Database {
+    async fn cut(&mut self) -> Result<Cut, BackupError> {
+        Engine(self.clone()).cut().await
+    }
+
+    async fn frames(&mut self, place: LogPlace) -> Result<Frames, BackupError> {
+        Engine(self.clone()).frames_at(place).await
+    }
+}
+
+impl Origin for Engine {
     async fn cut(&mut self) -> Result<Cut, BackupError> {
         match self.closed_cut().await {
             Ok(cut) => Ok(cut),
@@ -32,8 +43,7 @@ impl Origin for Database {
 }
 
 /// Methods that a cluster node uses to implement [`Origin`] for backups.
-#[doc(hidden)]
-impl Database {
+impl Engine {
     /// Cuts a standalone database at a closed time.
     ///
     /// # Errors

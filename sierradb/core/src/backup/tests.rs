@@ -14,10 +14,10 @@ use super::catalog::Catalog;
 use super::copy::{CopyEnd, LogWriter};
 use super::*;
 use crate::base::limits::BACKUP_SNAPSHOTS;
+use crate::internal::Engine;
 use crate::segment::testing::TestSegment;
 use crate::{
-    Database, DatabaseOptions, ExpectedVersion, NewEvent, OpenError, PartitionId, StreamId,
-    Transaction,
+    DatabaseOptions, ExpectedVersion, NewEvent, OpenError, PartitionId, StreamId, Transaction,
 };
 
 const SEGMENT: &str = "/mirror/buckets/00000/0000000002.seg";
@@ -33,7 +33,7 @@ fn options() -> DatabaseOptions {
 }
 
 /// Appends one event per number to bucket 0. Bucket 1 stays empty.
-async fn append(database: &Database, numbers: std::ops::Range<u64>) {
+async fn append(database: &Engine, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let event = NewEvent {
             event_id: Uuid::from_u64_pair(0, number),
@@ -49,7 +49,7 @@ async fn append(database: &Database, numbers: std::ops::Range<u64>) {
     }
 }
 
-async fn run_into(io: &Io, database: &Database, dir: &str) -> Result<BackedUp, BackupError> {
+async fn run_into(io: &Io, database: &Engine, dir: &str) -> Result<BackedUp, BackupError> {
     back_up_to(
         io,
         &mut database.clone(),
@@ -69,7 +69,7 @@ async fn intact_snapshots(io: &Io) -> Vec<Snapshot> {
 
 async fn back_up_with_reports(
     io: &Io,
-    database: &Database,
+    database: &Engine,
 ) -> (Result<BackedUp, BackupError>, Vec<Report>) {
     fn sendable<T: Send>(future: T) -> T {
         future
@@ -95,16 +95,16 @@ async fn restored(io: &Io, dir: &str, until_ms: Option<u64>) -> Result<u64, Back
         &mut |_| {},
     )
     .await?;
-    let database = Database::open_with(io.clone(), Path::new(dir), options()).await?;
+    let database = Engine::open_with(io.clone(), Path::new(dir), options()).await?;
     let count = database.count_events(0)?;
     database.close().await;
     Ok(count)
 }
 
 /// Creates a database of 20 events, and a backup with snapshots after 8 and 20 events.
-async fn backed_up_database(host: &SimHost) -> (Io, Database, [Snapshot; 2]) {
+async fn backed_up_database(host: &SimHost) -> (Io, Engine, [Snapshot; 2]) {
     let io = host.boot();
-    let database = Database::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
+    let database = Engine::open_with(io.clone(), Path::new("/data"), options()).await.unwrap();
     append(&database, 0..8).await;
     let first = run_into(&io, &database, "/mirror").await.unwrap();
     io.sleep(std::time::Duration::from_secs(1)).await;
@@ -151,7 +151,7 @@ fn a_resumed_copy_keeps_the_frames_before_the_first_event() {
 fn backup_and_restore_never_overwrite_unrelated_data() {
     run(2, |host| async move {
         let (io, database, _) = backed_up_database(&host).await;
-        let other = Database::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
+        let other = Engine::open_with(io.clone(), Path::new("/other"), options()).await.unwrap();
         let outcome = run_into(&io, &other, "/mirror").await;
         assert_matches!(outcome, Err(BackupError::OtherDatabase { .. }));
         other.close().await;
@@ -160,7 +160,7 @@ fn backup_and_restore_never_overwrite_unrelated_data() {
         for dir in ["/other", "/mirror"] {
             assert_matches!(restored(&io, dir, None).await, Err(BackupError::NotEmpty { .. }));
         }
-        let opened = Database::open_with(io.clone(), Path::new("/mirror"), options()).await;
+        let opened = Engine::open_with(io.clone(), Path::new("/mirror"), options()).await;
         assert_matches!(opened, Err(OpenError::Backup { .. }));
         assert_eq!(restored(&io, "/new", None).await.unwrap(), 20);
         host.put_file("/mirror/manifest", b"as an older version would repair it");
@@ -178,7 +178,7 @@ fn backup_corruption_is_detected_and_the_partial_restore_does_not_open() {
             inspect(&io, Location::Directory(Path::new("/mirror")), &mut |_| {}).await.unwrap();
         assert_eq!(found.corrupt.len(), 1, "{found:?}");
         assert_matches!(restored(&io, "/new", None).await, Err(BackupError::Damaged { .. }));
-        let opened = Database::open_with(io.clone(), Path::new("/new"), options()).await;
+        let opened = Engine::open_with(io.clone(), Path::new("/new"), options()).await;
         assert_matches!(opened, Err(OpenError::Restoring { .. }));
         let events = restored(&io, "/new", Some(first.time_ms)).await.unwrap();
         assert_eq!(events, 8, "before the damage");
@@ -194,7 +194,7 @@ fn an_incremental_backup_fails_if_the_source_log_has_diverged() {
         // and append different events to it.
         host.put_file("/copy/manifest", &host.durable_image("/data/manifest").unwrap());
         drop(database);
-        let copy = Database::open_with(io.clone(), Path::new("/copy"), options()).await.unwrap();
+        let copy = Engine::open_with(io.clone(), Path::new("/copy"), options()).await.unwrap();
         for numbers in [100..101, 101..120] {
             append(&copy, numbers).await;
             let outcome = run_into(&io, &copy, "/mirror").await;
@@ -225,7 +225,7 @@ fn without_directory_sync_backups_work_but_databases_refuse_to_open() {
     const EINVAL: i32 = 22;
     run(6, |host| async move {
         let io = host.boot();
-        let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
+        let database = Engine::open_with(io.clone(), Path::new("/data"), options()).await;
         let database = database.unwrap();
         append(&database, 0..8).await;
         for dir in ["/mirror", "/mirror/buckets/00000", "/new", "/new/restore.partial"] {
@@ -243,7 +243,7 @@ fn without_directory_sync_backups_work_but_databases_refuse_to_open() {
             .await
             .unwrap();
         assert_eq!(last, Some(Report::DirectoriesNotSynced));
-        let refused = Database::open_with(io.clone(), dir, options()).await.unwrap_err();
+        let refused = Engine::open_with(io.clone(), dir, options()).await.unwrap_err();
         assert!(refused.to_string().contains("cannot sync directories"), "{refused}");
     });
 }

@@ -237,7 +237,6 @@ pub struct EventBatch {
 
 impl EventBatch {
     /// Passes the events to `visitor`, as a local read would.
-    #[doc(hidden)]
     pub fn show(&self, visitor: &mut dyn EventVisitor) -> Visited {
         visitor.expect(self.events.len());
         for event in &self.events {
@@ -301,7 +300,6 @@ pub struct EventPlace {
 
 impl EventPlace {
     /// Creates a location from its fields.
-    #[doc(hidden)]
     pub fn new(partition_id: PartitionId, partition_sequence: u64, stream_id: Bytes) -> Self {
         Self { partition_id, partition_sequence, stream_id }
     }

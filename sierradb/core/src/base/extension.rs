@@ -305,7 +305,6 @@ pub(crate) fn tags(extensions: &[u8]) -> impl Iterator<Item = &[u8]> {
 ///
 /// # Errors
 /// Fails with [`ExtensionError::TooLong`] if the tags exceed the size limit for an event's extensions.
-#[doc(hidden)]
 pub fn encode_tags(tags: &[Bytes]) -> Result<Bytes, ExtensionError> {
     let mut list: Vec<_> = tags.iter().map(|value| Entry { kind: TAG, value }).collect();
     list.sort_unstable_by_key(|entry| entry.value);

@@ -72,7 +72,6 @@ impl Search {
     }
 
     /// Restricts the search to events of version 0. A search that is sent to another node loses this restriction.
-    #[doc(hidden)]
     #[must_use]
     pub fn only_first_events(self) -> Self {
         Self { wants_first_events: true, ..self }
@@ -132,7 +131,6 @@ impl Search {
     /// Copies `event` into an owned search result, without the payload if the filter omits payloads.
     ///
     /// Small events are copied rather than shared, so that a few small results do not keep whole cache blocks in memory.
-    #[doc(hidden)]
     pub fn record(&self, event: &EventRef<'_>) -> EventRecord {
         let payload: &[u8] = if self.filter().omits_payload { &[] } else { event.payload };
         EventRef { payload, ..*event }.to_detached_record()
@@ -146,7 +144,6 @@ pub struct Matches {
     /// The matching events, by sequence.
     pub events: Vec<EventRecord>,
     /// The append time of each event, in nanoseconds since the Unix epoch.
-    #[doc(hidden)]
     pub append_times_ns: Vec<u64>,
     /// The sequence at which to continue. Every match before it has been returned.
     pub next: u64,
@@ -155,7 +152,6 @@ pub struct Matches {
     /// The number of trimmed events that the search skipped, whether or not they would have matched.
     pub trimmed: u64,
     /// The bytes of all events that the search read, whether or not they matched.
-    #[doc(hidden)]
     pub scanned_bytes: usize,
 }
 

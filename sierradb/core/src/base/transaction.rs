@@ -197,7 +197,6 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::new`].
-    #[doc(hidden)]
     pub fn from_drafts(
         partition_key: Uuid,
         partition: impl Into<PartitionSelector>,
@@ -250,7 +249,6 @@ impl Transaction {
     ///
     /// # Errors
     /// As [`Transaction::new`].
-    #[doc(hidden)]
     pub fn with_default_key(
         key: &DefaultKey,
         events: Vec<EventDraft>,
@@ -321,7 +319,6 @@ impl Transaction {
 
     /// Records the name that the partition key was derived from, which speeds up checking conditions that have no tags.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_key_name(mut self, name: &StreamId) -> Self {
         if let Some(conditions) = &mut self.conditions {
             conditions.key_name = Some(name.detached());
@@ -330,7 +327,6 @@ impl Transaction {
     }
 
     /// The name that [`Transaction::with_key_name`] has set.
-    #[doc(hidden)]
     pub fn key_name(&self) -> Option<&StreamId> {
         self.conditions.as_ref()?.key_name.as_ref()
     }
@@ -379,7 +375,6 @@ impl Transaction {
     /// Returns a copy for a retry after an unknown outcome. The first attempt may have stored the generated ids, so the
     /// retry checks all ids for duplicates.
     #[must_use]
-    #[doc(hidden)]
     pub fn again(&self) -> Self {
         let mut again = self.clone();
         again.events.iter_mut().for_each(|event| event.id_origin = IdOrigin::Given);
@@ -389,19 +384,16 @@ impl Transaction {
     /// Marks the transaction as a [note](super::note) (internal log record). Has no effect unless its partition key is
     /// one of the keys reserved for notes.
     #[must_use]
-    #[doc(hidden)]
     pub fn into_note(self) -> Self {
         Self { is_note: note::bucket_of(self.partition_key).is_some(), ..self }
     }
 
     /// Returns whether the transaction is a [note](super::note) (internal log record).
-    #[doc(hidden)]
     pub fn is_note(&self) -> bool {
         self.is_note
     }
 
     /// Returns the transaction's partition in a database with `partition_count` visible partitions.
-    #[doc(hidden)]
     pub fn partition_among(&self, partition_count: u16) -> PartitionId {
         let bucket_id = self.is_note.then(|| note::bucket_of(self.partition_key)).flatten();
         let hidden = bucket_id.and_then(|it| note::partition_of(it, partition_count));
@@ -414,7 +406,6 @@ impl Transaction {
     }
 
     /// The events in order.
-    #[doc(hidden)]
     pub fn events(&self) -> &[EventDraft] {
         &self.events
     }

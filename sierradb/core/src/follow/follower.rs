@@ -109,7 +109,7 @@ async fn read_batch(database: &Database, source: &Source) -> Result<(EventBatch,
     let Source { partition, subject, next, .. } = source;
     // Look up the end first, because an event that is appended after the read must not count as trimmed.
     let last = match subject {
-        _ if !database.features().contains(Feature::Trim) => Ok(None),
+        _ if !database.store.feed.features().contains(Feature::Trim) => Ok(None),
         Subject::Stream(id) => database.stream_version(*partition, id).await,
         Subject::Partition => database.partition_sequence(*partition),
     };

@@ -11,7 +11,7 @@ use crate::base::limits::IMMEDIATE_READ_ENTRIES;
 use crate::cache::streams::StreamName;
 use crate::index::lookup::SegmentSet;
 
-/// The result of [`Database::try_visit_stream`](crate::Database::try_visit_stream).
+/// The result of [`Engine::try_visit_stream`](crate::internal::Engine::try_visit_stream).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Immediate {
     /// The read is complete.

@@ -295,7 +295,6 @@ async fn truncate_log(io: &Io, root: &Path, case: &TailAnalysis) -> Result<(), R
 ///
 /// # Errors
 /// Fails with a [`RepairError`]. The call can be retried.
-#[doc(hidden)]
 pub async fn accept_log_end(
     io: &Io,
     root: &Path,

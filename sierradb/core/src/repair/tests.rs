@@ -10,9 +10,10 @@ use uuid::Uuid;
 
 use super::*;
 use crate::cache::cached_file::read as read_bytes;
+use crate::internal::Engine;
 use crate::{
-    AppendError, Database, DatabaseOptions, EventRecord, ExpectedVersion, NewEvent, PartitionId,
-    ReadRange, StreamId, Transaction,
+    AppendError, DatabaseOptions, EventRecord, ExpectedVersion, NewEvent, PartitionId, ReadRange,
+    StreamId, Transaction,
 };
 
 fn options() -> DatabaseOptions {
@@ -27,7 +28,7 @@ fn options() -> DatabaseOptions {
 
 const KEY: Uuid = Uuid::from_u128(7);
 
-fn append(db: &Database) -> Result<u64, AppendError> {
+fn append(db: &Engine) -> Result<u64, AppendError> {
     let event = NewEvent {
         event_id: crate::base::id::uuid_v7_with_partition_hash(0),
         stream_id: StreamId::new("s").unwrap(),
@@ -41,7 +42,7 @@ fn append(db: &Database) -> Result<u64, AppendError> {
     os::wait(db.append_events(transaction)).map(|result| result.first_partition_sequence)
 }
 
-fn read(db: &Database) -> Vec<EventRecord> {
+fn read(db: &Engine) -> Vec<EventRecord> {
     let partition: PartitionId = db.partition_of_key(KEY);
     os::wait(db.read_partition(partition, ReadRange::from(0, 10_000))).unwrap().events
 }
@@ -49,7 +50,7 @@ fn read(db: &Database) -> Vec<EventRecord> {
 /// Creates a database with 50 events in three segments and closes it. Returns its directory and its events.
 fn filled() -> (tempfile::TempDir, Vec<EventRecord>) {
     let dir = tempfile::tempdir().unwrap();
-    let db = options().open(dir.path()).unwrap();
+    let db = open(dir.path());
     for sequence in 0..50 {
         assert_eq!(append(&db), Ok(sequence));
     }
@@ -76,7 +77,7 @@ fn corrupt_first_frame(dir: &Path) {
 
 /// Truncates the corrupt log and checks that appends work again. Returns the loss and the number of remaining events.
 fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
-    let refused = options().open(dir).unwrap();
+    let refused = open(dir);
     assert_matches!(append(&refused), Err(AppendError::ReadOnly { .. }));
     os::wait(refused.close());
     drop(refused);
@@ -90,7 +91,7 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
     });
     let mut left = 0;
     for _ in 0..2 {
-        let db = options().open(dir).unwrap();
+        let db = open(dir);
         let events = read(&db);
         left = if left == 0 { events.len() } else { left };
         assert_eq!(events[..left], before[..left]);
@@ -100,12 +101,16 @@ fn accept(dir: &Path, before: &[EventRecord]) -> (TailLoss, usize) {
     (loss, left)
 }
 
+fn open(dir: &Path) -> Engine {
+    Engine(options().open(dir).unwrap())
+}
+
 #[test]
 fn repairing_a_lost_internal_log_record_does_not_increase_the_stream_count() {
     let (dir, io) = (tempfile::tempdir().unwrap(), Io::os());
-    let db = options().open(dir.path()).unwrap();
-    os::wait(db.require_features(crate::Feature::Notes.into())).unwrap();
-    os::wait(db.append_events(crate::note::tick(&io, 0))).unwrap();
+    let db = open(dir.path());
+    os::wait(db.require_features(crate::internal::Feature::Notes.into())).unwrap();
+    os::wait(db.append_events(crate::internal::note::tick(&io, 0))).unwrap();
     assert_eq!(append(&db), Ok(0));
     os::wait(db.close());
     drop(db);
@@ -117,7 +122,7 @@ fn repairing_a_lost_internal_log_record_does_not_increase_the_stream_count() {
         assert_eq!((loss.partitions.len(), loss.unknown_streams), (1, 0));
         accept_hole(&io, &at, &loss).await.unwrap();
     });
-    let db = options().open(dir.path()).unwrap();
+    let db = open(dir.path());
     assert_eq!(os::wait(db.store.stream_count()), Ok(1));
 }
 
@@ -181,7 +186,7 @@ fn repair_truncated_segment(has_checkpoint: bool) {
         let (io, dir) = (host.boot(), Path::new("/data"));
         let stream = StreamId::new("s").unwrap();
         let fill = async |count| {
-            let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            let db = Engine::open_with(io.clone(), dir, options()).await.unwrap();
             for _ in 0..count {
                 db.append(&stream, crate::EventData::new("E", vec![7; 3000])).await.unwrap();
             }
@@ -217,7 +222,7 @@ fn repair_truncated_segment(has_checkpoint: bool) {
         accept_hole(&io, dir, &loss).await.unwrap();
         let again = find_hole_loss(&io, dir, 0).await;
         assert_matches!(again, Err(RepairError::LogSound { .. }));
-        let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+        let db = Engine::open_with(io.clone(), dir, options()).await.unwrap();
         let mirror = crate::backup::Location::Directory(Path::new("/mirror"));
         let copied = crate::backup::back_up_to(
             &io,
@@ -269,7 +274,7 @@ fn repair_refuses_an_unknown_bucket_or_a_locked_directory() {
         assert_matches!(refused, RepairError::NoSuchBucket { bucket_id: 1, last: 0 });
         assert_matches!(find_manifest(&io, &at).await, Err(RepairError::ManifestSound));
     });
-    let _db = options().open(dir.path()).unwrap();
+    let _db = open(dir.path());
     let (io, at) = (Io::os(), dir.path().to_owned());
     let refused = os::wait(async move { find_tail_loss(&io, &at, 0).await.unwrap_err() });
     assert!(refused.to_string().ends_with("is in use by another process"), "{refused}");
@@ -295,7 +300,7 @@ fn a_lost_manifest_is_rebuilt_from_the_segments() {
         assert_eq!((plan.partition_count, plan.bucket_count), (2, 1));
         assert_eq!(plan.segment_size_bytes, 64 << 10);
         assert!(plan.hash_seed.is_some() && plan.incarnation.is_some());
-        let db = options().open(dir.path()).unwrap();
+        let db = open(dir.path());
         assert_eq!(read(&db), before);
         os::wait(db.close());
     }
@@ -306,7 +311,7 @@ fn repair_durably_recreates_a_missing_bucket_directory() {
     for (seed, cuts_tail) in (0..8).zip([true, false].into_iter().cycle()) {
         sierradb_io::sim::run(seed, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
-            let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            let db = Engine::open_with(io.clone(), dir, options()).await.unwrap();
             let stream = StreamId::new("s").unwrap();
             db.append(&stream, crate::EventData::new("E", "lost")).await.unwrap();
             db.close().await;
@@ -331,7 +336,7 @@ fn repair_durably_recreates_a_missing_bucket_directory() {
 /// Creates a bucket in `/data` and removes its files, so that only the file `ends` proves that it had events.
 async fn lose_all_files(host: &SimHost) -> (Io, HoleLoss) {
     let (io, dir) = (host.boot(), Path::new("/data"));
-    let db = Database::open_with(io.clone(), dir, options()).await.unwrap();
+    let db = Engine::open_with(io.clone(), dir, options()).await.unwrap();
     let stream = StreamId::new("s").unwrap();
     db.append(&stream, crate::EventData::new("E", "lost")).await.unwrap();
     db.close().await;
@@ -351,12 +356,12 @@ async fn check_and_finish(host: &SimHost, loss: &HoleLoss, case: &str) {
     if has("replacing") {
         assert!(finish_repair(&io, dir, 0).await.unwrap(), "{case}");
     } else if !has("0000000001.seg") {
-        let refused = Database::open_with(io.clone(), dir, options()).await;
+        let refused = Engine::open_with(io.clone(), dir, options()).await;
         assert_matches!(refused, Err(crate::OpenError::Incomplete { .. }), "{case}");
         accept_hole(&io, dir, loss).await.expect(case);
     }
     assert!(!crate::directory::log_ends::has_records(&io, dir).await.unwrap(), "{case}");
-    let db = Database::open_with(io, dir, options()).await.expect(case);
+    let db = Engine::open_with(io, dir, options()).await.expect(case);
     let stream = StreamId::new("s").unwrap();
     db.append(&stream, crate::EventData::new("E", "new")).await.expect(case);
     db.close().await;

@@ -11,7 +11,6 @@ use super::log::ReplicaLog;
 use crate::base::error::AppendError;
 use crate::base::event::EventRecord;
 
-#[doc(hidden)]
 impl ReplicaLog {
     /// Returns whether a log write has run out of disk space, and not enough space has been freed since.
     pub fn is_out_of_space(&self) -> bool {

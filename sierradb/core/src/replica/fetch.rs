@@ -57,7 +57,6 @@ impl ReplicaLog {
     ///
     /// # Errors
     /// [`ReadError`] if the log cannot be read.
-    #[doc(hidden)]
     pub async fn fetch_with_copies(
         &self,
         copies: &[&Self],

@@ -38,7 +38,7 @@ use crate::segment::tolerant_read::{OnUnreadable, PAGE_BYTES, UNREADABLE};
 impl ReplicaLog {
     /// Repairs the corruption that recovery stopped at, and later corruption too, with entries from `source`. Returns
     /// `true` if the first corruption is durably repaired; the caller must then
-    /// [reopen](crate::Database::reopen_replica) the bucket. No write request may have been queued.
+    /// [reopen](crate::internal::Engine::reopen_replica) the bucket. No write request may have been queued.
     ///
     /// # Errors
     /// Fails on a disk error. The repair can be repeated.

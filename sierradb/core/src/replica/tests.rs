@@ -9,10 +9,11 @@ use sierradb_protocol::{ExpectedVersion, PartitionId};
 use uuid::Uuid;
 
 use super::*;
+use crate::internal::{Arrival, Engine};
 use crate::segment::testing::new_event;
 use crate::verify::report::{Soundness, VerifyOptions};
 use crate::verify::run::verify;
-use crate::{AppendError, Arrival, Database, DatabaseOptions, NewEvent, ReadRange, Transaction};
+use crate::{AppendError, DatabaseOptions, NewEvent, ReadRange, Transaction};
 
 mod changes;
 mod divergence;
@@ -40,8 +41,8 @@ fn options() -> DatabaseOptions {
     }
 }
 
-async fn open(io: &Io, own: u64) -> (Database, ReplicaLog) {
-    let opened = Database::open_replicas(io.clone(), Path::new(DIR), options(), members(own)).await;
+async fn open(io: &Io, own: u64) -> (Engine, ReplicaLog) {
+    let opened = Engine::open_replicas(io.clone(), Path::new(DIR), options(), members(own)).await;
     let (database, mut replicas) = opened.unwrap();
     (database, replicas.remove(0))
 }
@@ -60,7 +61,7 @@ fn now(io: &Io) -> Arrival {
 
 /// Submits one append for each event id in `numbers`, and returns the resulting log entries of term 2 without storing
 /// them.
-fn planned(io: &Io, database: &Database, log: &ReplicaLog, numbers: &[u32]) -> Vec<ReplicaEntry> {
+fn planned(io: &Io, database: &Engine, log: &ReplicaLog, numbers: &[u32]) -> Vec<ReplicaEntry> {
     for number in numbers {
         drop(database.begin_append_in(2, event(*number, 9_000), now(io)));
     }
@@ -73,7 +74,7 @@ async fn store(log: &ReplicaLog, order: Order) {
     assert_eq!(log.stored(ticket - 1).await, Ok(ticket));
 }
 
-async fn visible(database: &Database) -> Vec<u128> {
+async fn visible(database: &Engine) -> Vec<u128> {
     let read = database.read_partition(PartitionId::new(0), ReadRange::from(0, 1_000)).await;
     read.unwrap().events.iter().map(|event| event.event_id.as_u128()).collect()
 }
@@ -148,7 +149,7 @@ fn writes_are_padded_with_zeros_to_a_block_boundary() {
     });
     simulated(async |host| {
         let io = host.boot();
-        let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let database = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
         let end = end_of_writing(&host, &io, async || {
             database.append_events(event(1, 9_000)).await.unwrap();
         });
@@ -488,7 +489,7 @@ fn fetch_uses_another_replica_to_skip_corrupt_entries_before_its_range() {
         let (database, log) = open(&io, 1).await;
         log.lead(2);
         let entries = planned(&io, &database, &log, &[1, 2, 3, 4, 5]);
-        let other = Database::open_replicas(io, Path::new("/copy"), options(), members(2)).await;
+        let other = Engine::open_replicas(io, Path::new("/copy"), options(), members(2)).await;
         let (_other, mut copies) = other.unwrap();
         let copy = copies.remove(0);
         for (log, count) in [(&log, 5), (&copy, 3)] {
@@ -613,9 +614,9 @@ fn directory_cannot_be_opened_as_another_replica_or_a_single_node() {
         let io = host.boot();
         let options = DatabaseOptions { partition_count: 1, bucket_count: 1, ..Default::default() };
         let refused =
-            Database::open_replicas(io.clone(), Path::new(DIR), options.clone(), members(2));
+            Engine::open_replicas(io.clone(), Path::new(DIR), options.clone(), members(2));
         assert_matches!(refused.await, Err(crate::OpenError::OtherMembers { found: 1, .. }));
-        let refused = Database::open_with(io, Path::new(DIR), options).await;
+        let refused = Engine::open_with(io, Path::new(DIR), options).await;
         assert_matches!(refused, Err(crate::OpenError::Clustered { voters: 3, .. }));
     });
 }

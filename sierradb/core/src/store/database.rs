@@ -14,7 +14,7 @@
 //! - Time and randomness come from the store's [`Io`], so that the simulator can replay a run.
 
 use std::borrow::Cow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -37,12 +37,10 @@ use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats, StreamCach
 use crate::base::transaction::{Arrival, EventData, EventDraft, Transaction};
 use crate::bucket::find_event;
 use crate::bucket::state::Bucket;
-use crate::directory::manifest::Manifest;
-use crate::read::from_cache::{self, Immediate};
 use crate::read::scan;
 use crate::read::visibility::ReadMode;
-use crate::replica::{Members, Membership, ReplicaLog};
-use crate::store::{BucketSelection, Store};
+use crate::store::Store;
+use crate::store::engine::Engine;
 
 /// An open event store. Only one process at a time can open a data directory.
 ///
@@ -58,10 +56,6 @@ pub struct Database {
 }
 
 impl Database {
-    pub(super) fn from_store(store: Arc<Store>) -> Self {
-        Self { store, sees_notes: false, showing: ReadMode::Visible }
-    }
-
     /// Opens the database in `dir` with default options, or creates it. Use [`DatabaseOptions::open`] for other options.
     ///
     /// This blocks until recovery has finished, but is safe to call inside an async runtime. Afterwards every acknowledged
@@ -75,19 +69,9 @@ impl Database {
 
     fn open_os(dir: &Path, options: DatabaseOptions) -> Result<Self, OpenError> {
         let dir = dir.to_owned();
-        sierradb_io::os::wait(async move { Self::open_with(Io::os(), &dir, options).await })
-    }
-
-    /// The async form of [`Database::open`], with explicit options. All disk access, time and randomness go through `io`.
-    ///
-    /// # Errors
-    /// As [`Database::open`].
-    pub async fn open_with(
-        io: Io,
-        dir: &Path,
-        options: DatabaseOptions,
-    ) -> Result<Self, OpenError> {
-        Ok(Self::from_store(Store::open(io, dir, options, BucketSelection::Standalone).await?))
+        sierradb_io::os::wait(
+            async move { Ok(Engine::open_with(Io::os(), &dir, options).await?.0) },
+        )
     }
 
     /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
@@ -168,7 +152,7 @@ impl Database {
     pub async fn load_stream(&self, stream_id: &StreamId) -> Result<Vec<EventRecord>, ReadError> {
         let partition = self.partition_of_key(self.stream_key(stream_id).await?);
         let mut end = 0;
-        if self.features().contains(Feature::Trim) {
+        if self.store.feed.features().contains(Feature::Trim) {
             end = self.stream_version(partition, stream_id).await?.map_or(0, |last| last + 1);
         }
         let mut events: Vec<EventRecord> = Vec::new();
@@ -235,21 +219,7 @@ impl Database {
         self.read_event_among(&self.store.buckets(), event_id).await
     }
 
-    /// Like [`Self::read_event`], but searches only bucket `bucket_id`.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    #[doc(hidden)]
-    pub async fn read_event_in(
-        &self,
-        bucket_id: u16,
-        event_id: Uuid,
-    ) -> Result<Option<EventRecord>, ReadError> {
-        let bucket = self.bucket_or_error(PartitionId::new(bucket_id))?;
-        self.read_event_among(&[bucket.into_owned()], event_id).await
-    }
-
-    async fn read_event_among(
+    pub(super) async fn read_event_among(
         &self,
         buckets: &[Arc<Bucket>],
         event_id: Uuid,
@@ -540,7 +510,7 @@ impl Database {
     }
 
     /// Queues an append. `arrival` defaults to the current time, and `term` is set only in a cluster.
-    fn submit_append(
+    pub(super) fn submit_append(
         &self,
         transaction: Transaction,
         arrival: Option<Arrival>,
@@ -566,7 +536,8 @@ impl Database {
         }
         let partition = transaction.partition_id(self.store.settings.partition_count)?;
         let bucket_id = partition.get() % self.store.settings.bucket_count;
-        let is_allowed = !transaction.is_note() || self.features().contains(Feature::Notes);
+        let is_allowed =
+            !transaction.is_note() || self.store.feed.features().contains(Feature::Notes);
         let bucket = self.store.bucket_with_hidden(partition).filter(|_| is_allowed);
         let bucket = bucket.ok_or(AppendError::NotLeader { bucket_id })?;
         Ok((bucket, partition))
@@ -587,160 +558,6 @@ impl Database {
             partition_id: partition.get(),
             last: self.store.settings.partition_count.saturating_sub(1),
         })
-    }
-}
-
-/// Methods for the server, the cluster crate and the simulator. They stay public, but applications do not need them.
-#[doc(hidden)]
-impl Database {
-    /// Like [`Database::visit_stream`], but never reads the disk. `visitor` receives nothing unless all requested
-    /// events are in memory.
-    pub fn try_visit_stream(
-        &self,
-        partition: PartitionId,
-        stream_id: &StreamId,
-        range: ReadRange,
-        visitor: &mut dyn EventVisitor,
-    ) -> Immediate {
-        let Ok(bucket) = self.bucket_or_error(partition) else { return Immediate::Unknown };
-        let Some(visibility) = bucket.try_visibility(partition, self.showing) else {
-            return Immediate::Unknown;
-        };
-        let segment_set = &bucket.segment_set;
-        from_cache::try_visit_stream(segment_set, partition, stream_id, range, &visibility, visitor)
-    }
-
-    /// Returns the number of events that a stream has on this node, if that is known without reading the disk.
-    pub fn known_stream_len(&self, partition: PartitionId, stream_id: &StreamId) -> Option<u64> {
-        let bucket = self.bucket_or_error(partition).ok()?;
-        bucket.segment_set.known_stream_len(partition.get(), stream_id)
-    }
-
-    /// Returns default options with the partition count, bucket count and size limits of the database in `dir`, or
-    /// `None` if there is no database.
-    ///
-    /// # Errors
-    /// [`OpenError`] if the manifest cannot be read.
-    pub async fn sizes_of(io: &Io, dir: &Path) -> Result<Option<DatabaseOptions>, OpenError> {
-        Ok(Manifest::load(io, dir).await?.map(|manifest| manifest.to_options()))
-    }
-
-    /// Opens or creates the database of a cluster node, with the buckets that `members` lists. Entries are appended to a
-    /// bucket and committed only through its [`ReplicaLog`].
-    ///
-    /// # Errors
-    /// [`OpenError`], also if the directory was created for different members.
-    pub async fn open_replicas(
-        io: Io,
-        dir: &Path,
-        options: DatabaseOptions,
-        members: Members,
-    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, BucketSelection::Listed(members)).await?;
-        let replicas = store.replicas();
-        Ok((Self::from_store(store), replicas))
-    }
-
-    /// Like [`Database::open_replicas`], but also opens the replicas in the directory that `members` does not list,
-    /// each with its stored membership.
-    ///
-    /// # Errors
-    /// As [`Database::open_replicas`].
-    pub async fn open_all_replicas(
-        io: Io,
-        dir: &Path,
-        options: DatabaseOptions,
-        members: Members,
-    ) -> Result<(Self, Vec<ReplicaLog>), OpenError> {
-        let store = Store::open(io, dir, options, BucketSelection::Found(members)).await?;
-        let replicas = store.replicas();
-        Ok((Self::from_store(store), replicas))
-    }
-
-    /// Opens a bucket as replica `id`, which must never have been used before. An existing log is kept. `members` must
-    /// be a committed membership. The replica ignores membership changes in the log up to `members.index`.
-    ///
-    /// This waits until all clones of the bucket's previous [`ReplicaLog`] are dropped. For each bucket, only one call
-    /// of this method or of [`Database::remove_replica`] may run at a time.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed.
-    ///
-    /// # Panics
-    /// If the bucket does not exist, or the database is not part of a cluster.
-    pub async fn add_replica(
-        &self,
-        bucket_id: u16,
-        id: u64,
-        members: Membership,
-    ) -> Result<ReplicaLog, OpenError> {
-        self.store.add_replica(bucket_id, id, members).await
-    }
-
-    /// Recovers the local replica of a bucket again, with its id and votes, after [`ReplicaLog::repair_holes`]. It waits
-    /// like [`Database::add_replica`], and must not run at the same time.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed.
-    ///
-    /// # Panics
-    /// If the bucket does not exist, or the database is not part of a cluster.
-    pub async fn reopen_replica(&self, bucket_id: u16) -> Result<ReplicaLog, OpenError> {
-        self.store.reopen_replica(bucket_id).await
-    }
-
-    /// Deletes the local replica of a bucket with all its events, once all clones of its [`ReplicaLog`] are dropped.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed, and files may remain until the next attempt.
-    ///
-    /// # Panics
-    /// If the database is not part of a cluster.
-    pub async fn remove_replica(&self, bucket_id: u16) -> Result<(), OpenError> {
-        self.store.remove_replica(bucket_id).await
-    }
-
-    /// As [`Database::remove_replica`], but moves the files to a new directory and returns its path. This is for a replica
-    /// whose history has diverged from the others.
-    ///
-    /// # Errors
-    /// [`OpenError`]. The bucket then stays closed, and no file is lost.
-    ///
-    /// # Panics
-    /// If the database is not part of a cluster.
-    pub async fn set_replica_aside(&self, bucket_id: u16) -> Result<PathBuf, OpenError> {
-        self.store.set_replica_aside(bucket_id).await
-    }
-
-    /// Like [`Database::begin_append`], but takes the arrival time, so that a caller can read the clocks once for
-    /// several appends.
-    ///
-    /// The wall time in `arrival` is capped at the largest valid timestamp, and append times within a bucket never
-    /// decrease even if it does. The monotonic time in `arrival` starts the append timeout, so it must come from this
-    /// database's clock.
-    pub fn begin_append_at(&self, transaction: Transaction, arrival: Arrival) -> PendingAppend {
-        self.submit_append(transaction, Some(arrival), None)
-    }
-
-    /// As [`Database::begin_append_at`], but only if this node leads the bucket in `term`.
-    pub fn begin_append_in(
-        &self,
-        term: u64,
-        transaction: Transaction,
-        arrival: Arrival,
-    ) -> PendingAppend {
-        self.submit_append(transaction, Some(arrival), Some(term))
-    }
-
-    /// Records that another node has the events of a partition before `next_sequence`, and wakes the local subscribers.
-    pub fn note_watermark(&self, partition: PartitionId, next_sequence: u64) {
-        self.store.feed.set_remote_watermark(partition, next_sequence);
-    }
-
-    /// Whether this node has caught up with a partition, so that every event that [`watch`](Self::watch) announces can be
-    /// read locally.
-    pub fn is_caught_up(&self, partition: PartitionId) -> bool {
-        self.store.feed.watermark(partition) >= self.store.feed.known_watermark(partition)
     }
 }
 

@@ -13,6 +13,7 @@ use sierradb_io::Io;
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId};
 
 use super::database::Database;
+use super::engine::Engine;
 use super::folders::{create_dirs, lock};
 use super::{Store, on_own_thread};
 use crate::base::error::{AppendError, OpenError, ReadError};
@@ -51,7 +52,7 @@ impl Store {
         if !self.has_notes() {
             return Ok(());
         }
-        let database = Database::from_store(Arc::clone(self)).with_notes();
+        let database = Engine::from_store(Arc::clone(self)).with_notes();
         let notes = database.local_feature_notes().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read which features are enabled; using those in the manifest");
             Vec::new()
@@ -87,29 +88,14 @@ async fn is_unused(io: &Io, dir: &Path) -> Result<bool, OpenError> {
 impl Database {
     /// Returns the rule by which a server derives the default partition key of a stream. The rule is fixed when the
     /// database is created.
-    ///
-    /// `Database` itself ignores the rule: [`Database::append`] always derives the key from the whole stream id.
     pub fn key_rule(&self) -> KeyRule {
-        self.features().key_rule()
+        self.store.feed.features().key_rule()
     }
 }
 
-#[doc(hidden)]
-impl Database {
-    /// Creates a database with the key rule `braces` in `dir`, without opening it. This changes nothing if `dir` has been
-    /// used before. It is durable on return.
-    ///
-    /// # Errors
-    /// [`OpenError`].
-    pub async fn create_with_brace_keys(
-        io: &Io,
-        dir: &Path,
-        options: DatabaseOptions,
-    ) -> Result<(), OpenError> {
-        Self::create_with_key_rule(io, dir, options, KeyRule::Braces).await
-    }
-
-    /// Like [`Self::create_with_brace_keys`], but for any rule. The default rule needs no record, so it creates nothing.
+impl Engine {
+    /// Creates a database with the key rule `rule` in `dir`, without opening it. This changes nothing if `dir` has been used
+    /// before. It is durable on return. The default rule needs no record, so it creates nothing.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -195,7 +181,7 @@ impl Database {
     /// Returns a handle that can also read the hidden partitions, which store notes (internal log records).
     #[must_use]
     pub fn with_notes(&self) -> Self {
-        Self { sees_notes: true, ..self.clone() }
+        Self(Database { sees_notes: true, ..self.0.clone() })
     }
 
     /// Returns the hidden partition that stores a bucket's notes (internal log records). Returns `None` if the database
@@ -286,12 +272,12 @@ mod tests {
     }
 
     #[test]
-    fn create_with_brace_keys_does_not_change_an_existing_database() {
+    fn create_with_key_rule_does_not_change_an_existing_database() {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
-            Database::open_with(io.clone(), dir, options()).await.unwrap().close().await;
-            Database::create_with_brace_keys(&io, dir, options()).await.unwrap();
-            let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            Engine::open_with(io.clone(), dir, options()).await.unwrap().close().await;
+            Engine::create_with_key_rule(&io, dir, options(), KeyRule::Braces).await.unwrap();
+            let database = Engine::open_with(io.clone(), dir, options()).await.unwrap();
             assert_eq!(database.key_rule(), KeyRule::WholeName);
         });
     }
@@ -300,9 +286,9 @@ mod tests {
     fn partition_key_rule_is_logged_once_and_survives_a_manifest_rebuild() {
         run(1, |host| async move {
             let (io, dir) = (host.boot(), Path::new("/data"));
-            Database::create_with_brace_keys(&io, dir, options()).await.unwrap();
+            Engine::create_with_key_rule(&io, dir, options(), KeyRule::Braces).await.unwrap();
             for _ in 0..2 {
-                let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+                let database = Engine::open_with(io.clone(), dir, options()).await.unwrap();
                 database.record_key_rule().await.unwrap();
                 assert_eq!(database.with_notes().local_feature_notes().await.unwrap().len(), 1);
                 database.close().await;
@@ -315,7 +301,7 @@ mod tests {
                 rebuilt.requires.contains(Feature::BraceKeys),
                 "a server reads it before it opens"
             );
-            let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+            let database = Engine::open_with(io.clone(), dir, options()).await.unwrap();
             assert_eq!(database.key_rule(), KeyRule::Braces);
         });
     }
@@ -324,7 +310,7 @@ mod tests {
     fn concurrent_requests_record_a_feature_once() {
         run(1, |host| async move {
             let database =
-                Database::open_with(host.boot(), "/data".as_ref(), options()).await.unwrap();
+                Engine::open_with(host.boot(), "/data".as_ref(), options()).await.unwrap();
             database.require_features(Feature::Trim.into()).await.unwrap();
             let record = || database.record_feature(Feature::Trim);
             tokio::try_join!(record(), record()).unwrap();
@@ -337,7 +323,7 @@ mod tests {
         run(1, |host| async move {
             let io = host.boot();
             let database =
-                Database::open_with(io.clone(), "/data".as_ref(), options()).await.unwrap();
+                Engine::open_with(io.clone(), "/data".as_ref(), options()).await.unwrap();
             database.require_features(Feature::Notes.into()).await.unwrap();
             database.append_events(note::tick(&io, 0)).await.unwrap();
             let stats = &database.stats().buckets[0];

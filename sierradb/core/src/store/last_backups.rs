@@ -18,7 +18,7 @@ use std::time::Duration;
 use sierradb_io::{Io, Mono};
 use uuid::Uuid;
 
-use super::database::Database;
+use super::engine::Engine;
 use super::on_own_thread;
 use crate::base::limits::MAX_SMALL_FILE_BYTES;
 use crate::base::text_file;
@@ -75,8 +75,7 @@ struct Register {
 }
 
 /// Methods with which a server tracks its backups.
-#[doc(hidden)]
-impl Database {
+impl Engine {
     /// Loads the saved times, unless they belong to another id than `database`. Nothing is saved before this call.
     pub async fn load_last_backups(&self, database: Uuid) {
         let (io, dir) = (&self.store.io, &self.store.recovery.dir);
@@ -227,19 +226,19 @@ mod tests {
     const ID: Uuid = Uuid::from_u128(7);
     const HOUR: Duration = Duration::from_secs(3_600);
 
-    async fn open(io: &Io, dir: &str) -> Database {
+    async fn open(io: &Io, dir: &str) -> Engine {
         let options = DatabaseOptions {
             bucket_count: 1,
             segment_size_bytes: 128 << 10,
             min_free_bytes: 0,
             ..DatabaseOptions::default()
         };
-        let database = Database::open_with(io.clone(), dir.as_ref(), options).await.unwrap();
+        let database = Engine::open_with(io.clone(), dir.as_ref(), options).await.unwrap();
         database.load_last_backups(ID).await;
         database
     }
 
-    fn age_hours(database: &Database) -> Option<u64> {
+    fn age_hours(database: &Engine) -> Option<u64> {
         database.last_backups().any.map(|it| (it.age.as_secs() + 60) / 3_600)
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use sierradb_io::site;
 use sierradb_protocol::PartitionId;
 
-use super::database::Database;
+use super::engine::Engine;
 use crate::base::event::EventRef;
 use crate::base::limits::LOG_MERGE_FRAME_BYTES;
 use crate::base::order::Horizon;
@@ -95,8 +95,7 @@ impl LogMerge {
     }
 }
 
-#[doc(hidden)]
-impl Database {
+impl Engine {
     /// Begins to merge the events from the sequences in `next` up to `horizon`, with about `buffer_bytes` of memory.
     /// Returns `None` if they must be read partition by partition, for example because a log has corruption.
     pub async fn merge_logs(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sierradb_io::site;
 use sierradb_protocol::PartitionId;
 
-use super::database::Database;
+use super::engine::Engine;
 use crate::base::error::ReadError;
 use crate::base::event::{EventRecord, EventRef, EventVisitor, ReadRange};
 use crate::base::limits::ORDER_LEASE_NS;
@@ -36,8 +36,7 @@ impl EventVisitor for TimedCollector {
     }
 }
 
-#[doc(hidden)]
-impl Database {
+impl Engine {
     /// Returns the latest append time that this node has assigned or received from another node.
     pub fn order_clock_ns(&self) -> u64 {
         self.store.feed.clock.last()
@@ -78,7 +77,7 @@ impl Database {
     /// this node must lead the bucket in `term`, and the caller must afterwards confirm that it still does.
     ///
     /// # Errors
-    /// [`ReadError::NoLeader`] if this node does not lead the bucket, and otherwise as [`Database::horizon`].
+    /// [`ReadError::NoLeader`] if this node does not lead the bucket, and otherwise as [`Engine::horizon`].
     pub async fn close_time(
         &self,
         bucket_id: u16,
@@ -128,10 +127,10 @@ impl Database {
         tick.await.map(drop).map_err(|error| unsettled(error.to_string()))
     }
 
-    /// Like [`Database::read_partition`], but returns each event with its append time.
+    /// Like [`Database::read_partition`](crate::Database::read_partition), but returns each event with its append time.
     ///
     /// # Errors
-    /// As [`Database::read_stream`].
+    /// As [`Database::read_stream`](crate::Database::read_stream).
     pub async fn read_timed(
         &self,
         partition: PartitionId,

@@ -8,6 +8,7 @@ use sierradb_io::{DiskError, EntryKind};
 use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 
 use super::database::Database;
+use super::engine::Engine;
 use super::replicas::DIVERGED_PREFIX;
 use crate::append::health::Health;
 use crate::base::error::ReadError;
@@ -30,13 +31,12 @@ use crate::segment::redact::{FIX_LEN, content_len};
 /// The maximum size in bytes of one varint-encoded sequence in an erase or trim log record.
 const TARGET_BYTES: u64 = 7;
 
-#[doc(hidden)]
-impl Database {
+impl Engine {
     /// Returns a handle whose reads include trimmed events. Trimmed events whose content was already compacted away are
     /// returned as erased.
     #[must_use]
     pub fn with_trimmed(&self) -> Self {
-        Self { showing: ReadMode::WithTrimmed, ..self.clone() }
+        Self(Database { showing: ReadMode::WithTrimmed, ..self.0.clone() })
     }
 
     /// Sets whether new transactions include a random salt, which keeps their checksum from revealing content that is
@@ -174,7 +174,7 @@ impl Database {
     /// Returns up to `max` trimmed sequences below `before` that can still be restored, newest first.
     ///
     /// # Errors
-    /// As [`Database::removal_status`].
+    /// As [`Engine::removal_status`].
     pub async fn undoable(
         &self,
         partition: PartitionId,
@@ -192,7 +192,7 @@ impl Database {
     /// records it. The bucket's leader must append that transaction.
     ///
     /// # Errors
-    /// As [`Database::removal_status`].
+    /// As [`Engine::removal_status`].
     pub async fn due_grace_note(
         &self,
         bucket_id: u16,
@@ -211,7 +211,7 @@ impl Database {
     /// `due_grace_note`, this does not check whether the record is due.
     ///
     /// # Errors
-    /// As [`Database::removal_status`].
+    /// As [`Engine::removal_status`].
     pub async fn grace_note(
         &self,
         bucket_id: u16,
@@ -303,7 +303,7 @@ impl Database {
         let bucket = self.bucket_with_removals(partition).await?;
         let removed = bucket.removals.for_partition(partition.get()).unwrap_or_default();
         let collector = OutlineCollector { removed, found: Vec::new() };
-        Ok((Self { showing: ReadMode::Stored, ..self.clone() }, collector))
+        Ok((Self(Database { showing: ReadMode::Stored, ..self.0.clone() }), collector))
     }
 }
 

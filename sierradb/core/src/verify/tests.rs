@@ -14,12 +14,13 @@ use super::run::{verify, verify_with_budget};
 use crate::checkpoint::delta;
 use crate::checkpoint::marker_ring;
 use crate::directory::manifest::Manifest;
+use crate::internal::Engine;
 use crate::segment::event_codec::{EventFlags, NewEventRef, encode_transaction};
 use crate::segment::file::{ActiveSegment, SegmentFile, SegmentHeader};
 use crate::segment::frame::{self, Frame, LogEntry};
 use crate::segment::reader::FrameReader;
 use crate::segment::testing::{TestSegment, new_event};
-use crate::{Database, DatabaseOptions, Transaction};
+use crate::{DatabaseOptions, Transaction};
 
 const DIR: &str = "/data";
 
@@ -39,7 +40,7 @@ fn file_of(kind: SegmentFile, number: u64) -> PathBuf {
 /// Creates and closes a database with 600 events in about five segments.
 async fn filled(host: &SimHost) -> Io {
     let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+    let db = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
     let mut pending = Vec::new();
     for n in 0..600_u128 {
         let stream = format!("stream-{}", n % 7);
@@ -277,7 +278,7 @@ fn zeroed_last_segment_is_detected_if_any_file_records_it_as_durable() {
                 }
             }
             let report = check(&io, VerifyDepth::Full).await;
-            let opened = Database::open_with(host.boot(), Path::new(DIR), options()).await;
+            let opened = Engine::open_with(host.boot(), Path::new(DIR), options()).await;
             let is_refused = match &opened {
                 Ok(db) => db.stats().buckets[0].refusing.is_some(),
                 Err(_) => true,
@@ -330,7 +331,7 @@ fn verify_fails_for_a_missing_database_an_unknown_bucket_or_a_held_lock() {
         let one = VerifyOptions { bucket_id: Some(1), ..all };
         let missing = verify(&io, Path::new(DIR), one, &mut |_| {}).await;
         assert_matches!(missing, Err(VerifyError::NoSuchBucket { bucket_id: 1, last: 0 }));
-        let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let db = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
         let locked = verify(&io, Path::new(DIR), all, &mut |_| {}).await;
         assert_matches!(locked, Err(VerifyError::Open(crate::OpenError::Locked { .. })));
         db.close().await;
@@ -383,7 +384,7 @@ fn dump_lists_every_frame_and_marks_corrupt_ones() {
 /// Returns the problems found in single-event transactions, given as (partition, key, event id, stream, version).
 fn check_frames(budget: usize, rows: &[(u16, u64, u128, &str, u64)]) -> Vec<String> {
     let manifest = Manifest {
-        requires: crate::Features::default(),
+        requires: crate::internal::Features::default(),
         database_uuid: Uuid::nil(),
         incarnation: Uuid::nil(),
         created_ms: 0,

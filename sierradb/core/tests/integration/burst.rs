@@ -5,7 +5,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::{Database, DatabaseOptions, PartitionId};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, PartitionId};
 use sierradb_io::sim::{Fault, OpFault, Target, run};
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
@@ -23,18 +24,18 @@ fn options(bucket_count: u16) -> DatabaseOptions {
     }
 }
 
-async fn open(io: &Io, bucket_count: u16) -> Database {
-    Database::open_with(io.clone(), Path::new(DIR), options(bucket_count)).await.unwrap()
+async fn open(io: &Io, bucket_count: u16) -> Engine {
+    Engine::open_with(io.clone(), Path::new(DIR), options(bucket_count)).await.unwrap()
 }
 
 /// Returns a partition key that maps to `bucket`.
-fn key_of(db: &Database, bucket: u16) -> Uuid {
+fn key_of(db: &Engine, bucket: u16) -> Uuid {
     let mut keys = (1..0xffff).step_by(64).map(|hash| Uuid::from_u128(hash * (u128::MAX / 0xffff)));
     keys.find(|key| db.partition_of_key(*key) == PartitionId(bucket)).unwrap()
 }
 
 /// Appends one event per version, sized so that 16 of them fit into 16 MiB.
-async fn append(db: &Database, bucket: u16, versions: std::ops::Range<u64>) {
+async fn append(db: &Engine, bucket: u16, versions: std::ops::Range<u64>) {
     for version in versions {
         let event = one_event(key_of(db, bucket), version + 1, 1_000_000);
         db.append_events(event).await.unwrap();

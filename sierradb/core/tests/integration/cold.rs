@@ -5,7 +5,8 @@ use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::{AppendError, Database, DatabaseOptions};
+use sierradb::internal::Engine;
+use sierradb::{AppendError, DatabaseOptions};
 use sierradb_io::sim::{Fault, Latency, OpFault, SimConfig, SimHost, Target, run_with};
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
@@ -24,7 +25,7 @@ fn options() -> DatabaseOptions {
 /// Runs `body` on a database without a block cache, whose disk takes 2 ms per read. The partition of [`KEY`] contains
 /// events with ids 1 to 610, and all segments but the last are sealed.
 fn with_sealed_segments<F: Future<Output = ()> + Send + 'static>(
-    body: impl FnOnce(SimHost, Io, Database) -> F + Send + 'static,
+    body: impl FnOnce(SimHost, Io, Engine) -> F + Send + 'static,
 ) {
     let latency = Some(Latency { base_us: 2_000, per_mib_us: 0, tail_us: 0 });
     let slow = SimConfig { latency, cache_miss_permille: 1_000, ..SimConfig::default() };
@@ -95,7 +96,7 @@ fn concurrent_reads_of_the_newest_frame_fetch_it_from_disk_only_once() {
     with_sealed_segments(|host, _, db| async move {
         db.append_events(events(KEY, 1_000..1_100, 1)).await.unwrap();
         db.close().await;
-        let db = Database::open_with(host.boot(), Path::new("/data"), options()).await.unwrap();
+        let db = Engine::open_with(host.boot(), Path::new("/data"), options()).await.unwrap();
         // Fetching the frame once takes two disk reads. Stall the third read, so that a second fetch would fail the
         // test.
         let (target, fault) = (Target::Suffix(".seg".into()), OpFault::Stall(TIMEOUT));

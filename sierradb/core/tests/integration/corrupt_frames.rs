@@ -15,10 +15,11 @@ use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
+use sierradb::internal::Engine;
 use sierradb::repair::{Holes, RepairError, accept_tail_loss, find_holes, find_tail_loss};
 use sierradb::{
-    AppendError, BucketReport, Database, DatabaseOptions, Direction, ExpectedVersion, LogEnding,
-    NewEvent, PartitionId, Problem, ReadError, ReadRange, Soundness, StreamId, Transaction,
+    AppendError, BucketReport, DatabaseOptions, Direction, ExpectedVersion, LogEnding, NewEvent,
+    PartitionId, Problem, ReadError, ReadRange, Soundness, StreamId, Transaction,
 };
 use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io};
@@ -29,7 +30,7 @@ use crate::support::{DIR, boot_and_open, new_event, no_reserve_options, segment,
 const KEY: Uuid = Uuid::from_u128(1);
 const PARTITION: PartitionId = PartitionId::new(0);
 
-async fn open(host: &SimHost) -> (Io, Database) {
+async fn open(host: &SimHost) -> (Io, Engine) {
     boot_and_open(host, no_reserve_options()).await
 }
 
@@ -43,7 +44,7 @@ fn stream(n: u64) -> StreamId {
     StreamId::new(["a", "b"][usize::try_from(n).unwrap()]).unwrap()
 }
 
-async fn append(db: &Database, sequences: std::ops::Range<u64>) {
+async fn append(db: &Engine, sequences: std::ops::Range<u64>) {
     for n in sequences {
         let result = db.append_events(transaction(n)).await.unwrap();
         assert_eq!((result.first_partition_sequence, result.duplicate), (n, false));
@@ -52,7 +53,7 @@ async fn append(db: &Database, sequences: std::ops::Range<u64>) {
 }
 
 /// Appends from sequence `next` on until the bucket is read-only. Returns the refused sequence and the cause.
-async fn append_until_read_only(db: &Database, mut next: u64) -> (u64, String) {
+async fn append_until_read_only(db: &Engine, mut next: u64) -> (u64, String) {
     loop {
         match db.append_events(transaction(next)).await {
             Ok(_) => next += 1,
@@ -75,7 +76,7 @@ fn corrupt_frame(host: &SimHost, number: u64, offset: u64) {
 }
 
 /// Scans forwards, skipping corrupt events. Returns the readable sequences and the corrupt ones.
-async fn scan(db: &Database, end: u64) -> (Vec<u64>, Vec<u64>) {
+async fn scan(db: &Engine, end: u64) -> (Vec<u64>, Vec<u64>) {
     let (mut found, mut corrupt) = (Vec::new(), Vec::new());
     let mut next = 0;
     while next < end {
@@ -99,7 +100,7 @@ async fn scan(db: &Database, end: u64) -> (Vec<u64>, Vec<u64>) {
 }
 
 /// Waits until every rolled segment is sealed.
-async fn wait_sealed(io: &Io, db: &Database) {
+async fn wait_sealed(io: &Io, db: &Engine) {
     for _ in 0..100 {
         let stats = db.stats();
         if stats.buckets[0].sealed + 1 == stats.buckets[0].segments {
@@ -179,7 +180,7 @@ fn sealing_and_appends_continue_despite_bit_rot_in_a_full_segment() {
 }
 
 /// Checks that all events except `lost` are readable by sequence and by id, and that no retry is stored twice.
-async fn check_survivors(db: &Database, lost: &[u64], end: u64) {
+async fn check_survivors(db: &Engine, lost: &[u64], end: u64) {
     let (found, corrupt) = scan(db, end).await;
     assert_eq!(corrupt, lost);
     assert_eq!(found.len() + corrupt.len(), usize::try_from(end).unwrap());
@@ -308,7 +309,7 @@ fn bit_rot_in_checkpointed_frames_is_detected_by_reads_and_offline_checks() {
         let lost = [10, 20, 21];
         let all_lost = lost.map(|n| places[usize::try_from(n).unwrap()]);
         let known =
-            |db: &Database| db.stats().buckets[0].damaged.iter().map(|it| it.offset).collect();
+            |db: &Engine| db.stats().buckets[0].damaged.iter().map(|it| it.offset).collect();
         let mut end = 40;
         for nth in 0..3 {
             let (io, db) = open(&host).await;

@@ -4,7 +4,8 @@
 use std::assert_matches;
 use std::path::Path;
 
-use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, OpenError, ReadRange};
 use sierradb_io::Io;
 use sierradb_io::sim::{CrashKind, CrashPoint, SimConfig, SimHost, SurvivalRate, run, run_with};
 use uuid::Uuid;
@@ -16,11 +17,11 @@ const DIR: &str = "/srv/events/data";
 /// An upper bound on the disk operations needed to create a database.
 const MOST_OPERATIONS: u64 = 60;
 
-async fn open(io: Io) -> Database {
-    Database::open_with(io, Path::new(DIR), small_options()).await.unwrap()
+async fn open(io: Io) -> Engine {
+    Engine::open_with(io, Path::new(DIR), small_options()).await.unwrap()
 }
 
-async fn append(db: &Database) {
+async fn append(db: &Engine) {
     let key = Uuid::from_u128(1);
     db.append_events(one_event(key, 2, 10)).await.unwrap();
 }
@@ -82,7 +83,7 @@ fn invalid_options_are_rejected_before_any_file_is_created() {
     run(1, |host| async move {
         let options =
             DatabaseOptions { partition_count: 3, bucket_count: 2, ..DatabaseOptions::default() };
-        let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
+        let refused = Engine::open_with(host.boot(), Path::new(DIR), options).await;
         assert_matches!(refused, Err(OpenError::Options { .. }));
         assert!(host.files().is_empty());
     });

@@ -10,7 +10,8 @@ use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use sierradb::{AppendError, Database, DatabaseOptions, OpenError, PartitionId, ReadError};
+use sierradb::internal::Engine;
+use sierradb::{AppendError, DatabaseOptions, OpenError, PartitionId, ReadError};
 use sierradb_io::sim::{SimHost, run};
 use sierradb_io::{Io, OpenOptions};
 use uuid::Uuid;
@@ -19,17 +20,17 @@ use crate::support::{DIR, boot_and_open, no_reserve_options, one_event};
 
 const PARTITION: PartitionId = PartitionId::new(0);
 
-async fn open(host: &SimHost) -> (Io, Database) {
+async fn open(host: &SimHost) -> (Io, Engine) {
     boot_and_open(host, no_reserve_options()).await
 }
 
-async fn append(db: &Database, n: u64) -> Result<u64, AppendError> {
+async fn append(db: &Engine, n: u64) -> Result<u64, AppendError> {
     let key = Uuid::from_u128(1);
     let result = db.append_events(one_event(key, n + 1_000, 1000)).await?;
     Ok(result.first_partition_sequence)
 }
 
-async fn assert_corrupt(db: &Database) {
+async fn assert_corrupt(db: &Engine) {
     assert_matches!(append(db, 999).await, Err(AppendError::ReadOnly { .. }));
     assert_matches!(db.partition_sequence(PARTITION), Err(ReadError::Damaged { .. }));
     assert_eq!(db.stats().buckets[0].damaged_ranges, 1);
@@ -109,7 +110,7 @@ fn torn_large_append_is_not_reported_as_corruption_after_the_size_limit_is_lower
             let max_transaction_bytes = Some(max_transaction_bytes);
             let sizes = DatabaseOptions { segment_size_bytes: 16 << 20, ..no_reserve_options() };
             let options = DatabaseOptions { max_transaction_bytes, ..sizes };
-            Database::open_with(host.boot(), Path::new(DIR), options).await.unwrap()
+            Engine::open_with(host.boot(), Path::new(DIR), options).await.unwrap()
         };
         open(64 << 10).await.close().await;
         let db = open(4 << 20).await;
@@ -162,7 +163,7 @@ fn bucket_whose_segment_files_are_deleted_is_reported_as_corrupt() {
             assert!(host.remove_file(path));
         }
         let options = no_reserve_options();
-        let refused = Database::open_with(host.boot(), Path::new(DIR), options).await;
+        let refused = Engine::open_with(host.boot(), Path::new(DIR), options).await;
         assert_matches!(refused, Err(OpenError::Incomplete { .. }));
         // Simulate a directory from a release that did not write the file `ends`.
         assert!(host.remove_file(Path::new(DIR).join("ends")));

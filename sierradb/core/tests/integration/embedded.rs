@@ -3,11 +3,12 @@
 
 use std::assert_matches;
 
+use sierradb::internal::{Arrival, DefaultKey, Engine, EventDraft, IdOrigin};
 use sierradb::limits::MAX_TIMESTAMP_NS;
 use sierradb::{
-    AppendError, Arrival, CurrentVersion, Database, DatabaseOptions, DefaultKey, Direction,
-    EventData, EventDraft, EventName, ExpectedVersion, Extension, IdOrigin, InvalidTransaction,
-    KeyRule, NewEvent, ReadError, ReadRange, StreamId, Transaction,
+    AppendError, CurrentVersion, Database, DatabaseOptions, Direction, EventData, EventName,
+    ExpectedVersion, Extension, InvalidTransaction, KeyRule, NewEvent, ReadError, ReadRange,
+    StreamId, Transaction,
 };
 use uuid::Uuid;
 
@@ -51,7 +52,7 @@ fn payloads(db: &Database, stream: &StreamId) -> Vec<bytes::Bytes> {
 fn open_with_rule(dir: &std::path::Path, rule: KeyRule, count: u16) -> Database {
     let options = DatabaseOptions { partition_count: count, bucket_count: 1, ..small() };
     let (io, path, copy) = (sierradb_io::Io::os(), dir.to_owned(), options.clone());
-    wait(async move { Database::create_with_key_rule(&io, &path, copy, rule).await }).unwrap();
+    wait(async move { Engine::create_with_key_rule(&io, &path, copy, rule).await }).unwrap();
     options.open(dir).unwrap()
 }
 
@@ -435,7 +436,7 @@ fn multi_stream_transaction_assigns_versions_and_sequences_in_event_order() {
 fn arrival_time_is_capped_at_the_maximum_timestamp() {
     let dir = tempfile::tempdir().unwrap();
     let io = sierradb_io::Io::os();
-    let db = wait(Database::open_with(io.clone(), dir.path(), small())).unwrap();
+    let db = wait(Engine::open_with(io.clone(), dir.path(), small())).unwrap();
     let key = DefaultKey::of(&StreamId::new("s").unwrap());
     let draft = EventDraft {
         event_id: sierradb::id::uuid_v7_with_partition_hash(1),
@@ -509,14 +510,14 @@ fn transaction_rejects_the_reserved_idempotency_key_extension() {
 
 #[test]
 fn loading_a_stream_without_its_start_is_an_error() {
-    use sierradb::removal::{Removal, Targets};
+    use sierradb::internal::removal::{Removal, Targets};
 
     let dir = tempfile::tempdir().unwrap();
-    let db = small().open(dir.path()).unwrap();
+    let db = wait(Engine::open_with(sierradb_io::Io::os(), dir.path(), small())).unwrap();
     let events = ["a", "b", "c"].map(|it| EventData::new("E", it));
     wait(db.append_expecting(&user(), ExpectedVersion::Empty, events)).unwrap();
-    wait(db.require_features(sierradb::Feature::Trim.into())).unwrap();
-    wait(db.record_feature(sierradb::Feature::Trim)).unwrap();
+    wait(db.require_features(sierradb::internal::Feature::Trim.into())).unwrap();
+    wait(db.record_feature(sierradb::internal::Feature::Trim)).unwrap();
     let partition = db.partition_of_key(key_of("user-123"));
     let bucket = partition.get() % db.bucket_count();
     for first_version in [1, 3] {

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
-use sierradb::note::{self, NoteStream};
+use sierradb::internal::export::{Export, ExportDepth, ExportOptions, Filler};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Engine, Feature};
 use sierradb::{
-    Database, DatabaseOptions, ExpectedVersion, Feature, NewEvent, PartitionId, ReadRange,
-    Transaction, VerifyReport,
+    DatabaseOptions, ExpectedVersion, NewEvent, PartitionId, ReadRange, Transaction, VerifyReport,
 };
 use sierradb_io::sim::search_size;
 use sierradb_io::{Io, OpenOptions, Prng, sim};
@@ -37,8 +37,8 @@ fn options() -> DatabaseOptions {
 }
 
 /// Creates a database with several segments per bucket, of which the last is unsealed.
-async fn fill(io: &Io) -> Database {
-    let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+async fn fill(io: &Io) -> Engine {
+    let database = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
     for number in 0..600_u64 {
         let stream = format!("stream-{}", number % 7);
         let key = default_partition_key(stream.as_bytes());
@@ -94,7 +94,7 @@ fn summarize(report: &VerifyReport) -> Vec<String> {
     findings.chain(buckets).chain(partitions).collect()
 }
 
-async fn events(database: &Database) -> Vec<(Uuid, u64, Bytes, usize, Bytes)> {
+async fn events(database: &Engine) -> Vec<(Uuid, u64, Bytes, usize, Bytes)> {
     let range = ReadRange { max_bytes: usize::MAX, ..ReadRange::from(0, 10_000) };
     let mut all = Vec::new();
     for partition in 0..4 {
@@ -118,7 +118,7 @@ fn full_export_keeps_all_events_but_replaces_their_payloads() {
         let (original, copied) = (verify_dir(&io, DIR).await, verify_dir(&io, COPY).await);
         assert_eq!(summarize(&original), summarize(&copied));
         assert_eq!(copied.findings, []);
-        let database = Database::open_with(io, Path::new(COPY), options()).await.unwrap();
+        let database = Engine::open_with(io, Path::new(COPY), options()).await.unwrap();
         let copies = events(&database).await;
         assert_eq!(originals.len(), 600);
         let but_payload = |all: &[(Uuid, u64, Bytes, usize, Bytes)]| -> Vec<_> {
@@ -146,7 +146,7 @@ fn tail_export_of_a_running_database_plus_its_sealed_segments_has_all_events() {
                 copy_file(&io, &format!("{bucket}/{name}.idx")).await;
             }
         }
-        let copied = Database::open_with(io, Path::new(COPY), options()).await.unwrap();
+        let copied = Engine::open_with(io, Path::new(COPY), options()).await.unwrap();
         assert_eq!(events(&copied).await.len(), 600);
         copied.close().await;
         database.close().await;
@@ -187,7 +187,7 @@ fn export_keeps_a_write_torn_if_only_the_sector_with_its_padding_is_missing() {
         sim::run(1, async |host| {
             let io = host.boot();
             let options = DatabaseOptions { bucket_count: 1, ..options() };
-            let database = Database::open_with(io, Path::new(DIR), options).await.unwrap();
+            let database = Engine::open_with(io, Path::new(DIR), options).await.unwrap();
             let event = new_event(1, "s", vec![0; *len]);
             let key = default_partition_key(b"s");
             database.append_events(Transaction::new(key, key, vec![event]).unwrap()).await.unwrap();
@@ -225,7 +225,7 @@ const HASH: &str = "the hash of a password";
 const GROUP: &str = "the definition of a group";
 const FIRST_SEGMENT: &str = "/db/buckets/00000/0000000001.seg";
 
-async fn share_users(io: &Io, database: &Database) {
+async fn share_users(io: &Io, database: &Engine) {
     database.require_features(Feature::Users.into()).await.unwrap();
     for (stream, payload) in [(NoteStream::Users, HASH), (NoteStream::Groups, GROUP)] {
         let content = ("changed", payload.repeat(60).into());
@@ -236,7 +236,7 @@ async fn share_users(io: &Io, database: &Database) {
 
 /// Creates and closes a database whose first and last segments contain user account records with password hashes.
 async fn with_shared_users(io: &Io) {
-    let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+    let database = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
     share_users(io, &database).await;
     database.close().await;
     let database = fill(io).await;
@@ -279,8 +279,7 @@ fn export_that_keeps_payloads_still_redacts_password_hashes() {
         assert_eq!(verify_dir(&io, COPY).await.findings, []);
         let mut read = Vec::new();
         for dir in [DIR, COPY] {
-            let database =
-                Database::open_with(io.clone(), Path::new(dir), options()).await.unwrap();
+            let database = Engine::open_with(io.clone(), Path::new(dir), options()).await.unwrap();
             read.push(events(&database).await);
             database.close().await;
         }
@@ -295,10 +294,9 @@ fn export_redacts_password_hashes_in_corrupt_frames_even_without_a_current_manif
     for (flipped, manifest) in [(20, "own"), (4_120, "older"), (4_165, "lost"), (4_500, "own")] {
         sim::run(6, async |host| {
             let io = host.boot();
-            Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap().close().await;
+            Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap().close().await;
             let older = host.current_image("/db/manifest").unwrap();
-            let database =
-                Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+            let database = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
             share_users(&io, &database).await;
             database.close().await;
             assert!(host.flip_bit(FIRST_SEGMENT, flipped, 1));
@@ -322,7 +320,7 @@ fn export_redacts_password_hashes_in_corrupt_frames_even_without_a_current_manif
 fn export_stops_reading_a_segment_if_user_accounts_are_first_stored_mid_export() {
     sim::run(7, async |host| {
         let io = host.boot();
-        let database = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+        let database = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
         database.require_features(Feature::Notes.into()).await.unwrap();
         database.record_feature(Feature::Notes).await.unwrap();
         let mut export = open_unredacted(&io).await;

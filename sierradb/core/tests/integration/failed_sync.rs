@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use sierradb::{Database, DatabaseOptions, OpenError, ReadRange};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, OpenError, ReadRange};
 use sierradb_io::sim::{
     Fault, OpFault, SimConfig, SimHost, SurvivalRate, Target, run_with, search_size,
 };
@@ -21,15 +22,15 @@ fn options() -> DatabaseOptions {
     DatabaseOptions { segment_size_bytes: 32 << 20, ..no_reserve_options() }
 }
 
-async fn try_open(io: Io) -> Result<Database, OpenError> {
-    Database::open_with(io, Path::new(DIR), options()).await
+async fn try_open(io: Io) -> Result<Engine, OpenError> {
+    Engine::open_with(io, Path::new(DIR), options()).await
 }
 
-async fn open(host: &SimHost) -> Database {
+async fn open(host: &SimHost) -> Engine {
     try_open(host.boot()).await.unwrap()
 }
 
-async fn count(db: &Database) -> usize {
+async fn count(db: &Engine) -> usize {
     let partition = db.partition_of_key(KEY);
     db.read_partition(partition, ReadRange::from(0, 10_000)).await.unwrap().events.len()
 }

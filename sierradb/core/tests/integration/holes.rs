@@ -9,13 +9,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::replica::{
+use sierradb::internal::replica::{
     EntryPlace, EntrySource, Members, Membership, Order, ReplicaEntry, ReplicaLog, Standing,
 };
-use sierradb::{
-    Arrival, Database, DatabaseOptions, ExpectedVersion, NewEvent, PartitionId, StreamId,
-    Transaction,
-};
+use sierradb::internal::{Arrival, Engine};
+use sierradb::{DatabaseOptions, ExpectedVersion, NewEvent, PartitionId, StreamId, Transaction};
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimHost, run};
 use sierradb_io::{Fut, Io};
 use uuid::Uuid;
@@ -51,7 +49,7 @@ fn changed() -> Membership {
     Membership { index: LAST, number: 1, learners, ..Membership::first(vec![1, 2, 3]) }
 }
 
-async fn open(io: &Io) -> (Database, ReplicaLog) {
+async fn open(io: &Io) -> (Engine, ReplicaLog) {
     let options = DatabaseOptions {
         partition_count: 1,
         bucket_count: 1,
@@ -60,7 +58,7 @@ async fn open(io: &Io) -> (Database, ReplicaLog) {
         ..DatabaseOptions::default()
     };
     let members = Members { own: 1, voters: BTreeMap::from([(0, vec![1, 2, 3])]) };
-    let opened = Database::open_replicas(io.clone(), Path::new("/data"), options, members).await;
+    let opened = Engine::open_replicas(io.clone(), Path::new("/data"), options, members).await;
     let (database, mut logs) = opened.unwrap();
     (database, logs.remove(0))
 }

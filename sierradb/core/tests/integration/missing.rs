@@ -9,10 +9,11 @@ use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use sierradb::internal::Engine;
+use sierradb::internal::replica::{Members, Standing};
 use sierradb::repair::{accept_hole, accept_tail_loss, find_hole_loss, find_tail_loss};
-use sierradb::replica::{Members, Standing};
 use sierradb::{
-    Database, DatabaseOptions, OpenError, PartitionId, Problem, ReadRange, Soundness, VerifyDepth,
+    DatabaseOptions, OpenError, PartitionId, Problem, ReadRange, Soundness, VerifyDepth,
     VerifyOptions, VerifyReport, verify,
 };
 use sierradb_io::Io;
@@ -25,18 +26,18 @@ fn options() -> DatabaseOptions {
     DatabaseOptions { partition_count: 2, bucket_count: 2, ..small_options() }
 }
 
-async fn open(host: &SimHost) -> Result<Database, OpenError> {
-    Database::open_with(host.boot(), Path::new(DIR), options()).await
+async fn open(host: &SimHost) -> Result<Engine, OpenError> {
+    Engine::open_with(host.boot(), Path::new(DIR), options()).await
 }
 
 /// Returns a key that hashes to `partition`, and thus to the bucket with the same number.
-fn key(db: &Database, partition: u16) -> Uuid {
+fn key(db: &Engine, partition: u16) -> Uuid {
     let mut keys = (1..=u8::MAX).map(|byte| Uuid::from_bytes([byte; 16]));
     keys.find(|key| db.partition_of_key(*key) == PartitionId(partition)).unwrap()
 }
 
 /// Appends 100 events to each bucket, which fill about two segments.
-async fn fill(db: &Database, from: u64) {
+async fn fill(db: &Engine, from: u64) {
     for number in from..from + 100 {
         for partition in 0..2 {
             let id = 2 * number + u64::from(partition) + 1;
@@ -53,7 +54,7 @@ async fn filled(host: &SimHost) {
     host.kill();
 }
 
-async fn count(db: &Database, partition: u16) -> usize {
+async fn count(db: &Engine, partition: u16) -> usize {
     let range = ReadRange::from(0, 10_000);
     db.read_partition(PartitionId(partition), range).await.unwrap().events.len()
 }
@@ -144,7 +145,7 @@ fn startup_fails_if_the_files_of_a_buckets_only_replica_are_missing() {
         filled(&host).await;
         remove_files(&host, |_| true);
         let members = Members { own: 1, voters: [(1, vec![1])].into() };
-        let opened = Database::open_replicas(host.boot(), Path::new(DIR), options(), members).await;
+        let opened = Engine::open_replicas(host.boot(), Path::new(DIR), options(), members).await;
         assert_matches!(opened, Err(OpenError::Incomplete { bucket_id: 1, .. }));
     });
 }
@@ -270,7 +271,7 @@ fn replica_whose_files_were_deleted_is_marked_as_having_lost_its_votes() {
         let members = Members { own: 1, voters };
         let standings = async |host: &SimHost| {
             let (io, dir) = (host.boot(), Path::new(DIR));
-            let opened = Database::open_replicas(io, dir, options(), members.clone()).await;
+            let opened = Engine::open_replicas(io, dir, options(), members.clone()).await;
             let (db, replicas) = opened.unwrap();
             let found = replicas.iter().map(|log| log.take_start().unwrap().standing);
             let found: Vec<Standing> = found.collect();
@@ -292,7 +293,7 @@ fn replica_whose_files_were_deleted_is_marked_as_having_lost_its_votes() {
     });
 }
 
-fn corruptions(db: &Database) -> Vec<(u64, u64)> {
+fn corruptions(db: &Engine) -> Vec<(u64, u64)> {
     let stats = db.stats();
     let bucket = &stats.buckets[1];
     assert_eq!(bucket.damaged_ranges, bucket.damaged.len() as u64);
@@ -314,7 +315,7 @@ fn corrupt_range_is_reported_across_restarts_until_it_is_readable_again() {
         host.kill();
         let io = host.boot();
         for _ in 0..2 {
-            let db = Database::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
+            let db = Engine::open_with(io.clone(), Path::new(DIR), options()).await.unwrap();
             assert_eq!(corruptions(&db), known);
             io.sleep(Duration::from_secs(30)).await;
             assert_eq!(corruptions(&db), known, "it was read again, and is as it was");

@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use sierradb::internal::Engine;
 use sierradb::{
-    AppendError, Database, DatabaseOptions, Direction, EventRecord, ExpectedVersion, NewEvent,
-    ReadRange, StreamId, Transaction,
+    AppendError, DatabaseOptions, Direction, EventRecord, ExpectedVersion, NewEvent, ReadRange,
+    StreamId, Transaction,
 };
 use sierradb_io::Prng;
 use sierradb_io::sim::{SimConfig, SimHost, run_with};
@@ -82,7 +83,7 @@ fn assert_same(found: &EventRecord, partition: u16, stored: &Stored) {
 
 struct World {
     host: SimHost,
-    db: Database,
+    db: Engine,
     model: Model,
     prng: Prng,
     keys: Vec<Uuid>,
@@ -101,7 +102,7 @@ impl World {
             ..DatabaseOptions::default()
         };
         let keys = (0..7).map(|n: u64| default_partition_key(&n.to_le_bytes())).collect();
-        let db = Database::open_with(host.boot(), Path::new(DIR), options.clone()).await.unwrap();
+        let db = Engine::open_with(host.boot(), Path::new(DIR), options.clone()).await.unwrap();
         Self { host, db, model: Model::default(), prng, keys, options }
     }
 
@@ -281,7 +282,7 @@ impl World {
             _ => self.host.power_loss(),
         }
         let io = self.host.boot();
-        self.db = Database::open_with(io, Path::new(DIR), self.options.clone()).await.unwrap();
+        self.db = Engine::open_with(io, Path::new(DIR), self.options.clone()).await.unwrap();
     }
 
     async fn step(&mut self) {
@@ -360,7 +361,7 @@ fn database_matches_an_in_memory_model() {
 fn index_filters_let_most_appends_avoid_a_disk_read() {
     run_with(3, SimConfig::default(), |host| async move {
         let options = DatabaseOptions { segment_size_bytes: 128 << 10, ..no_reserve_options() };
-        let db = Database::open_with(host.boot(), Path::new(DIR), options).await.unwrap();
+        let db = Engine::open_with(host.boot(), Path::new(DIR), options).await.unwrap();
         let append = async |nth: u64| {
             let stream_id = StreamId::new(format!("stream-{nth}")).unwrap();
             let key = default_partition_key(b"one");

@@ -7,11 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use sierradb::backup::{BackupOptions, Location, RestoreOptions, back_up_to, restore_from};
-use sierradb::note::{self, NoteStream};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Engine, Feature};
 use sierradb::repair::{find_manifest, rebuild_manifest};
 use sierradb::{
-    Database, DatabaseOptions, EventRecord, ExpectedVersion, Feature, NewEvent, OpenError,
-    PartitionId, ReadError, ReadRange, Soundness, Transaction, VerifyDepth, VerifyOptions, verify,
+    DatabaseOptions, EventRecord, ExpectedVersion, NewEvent, OpenError, PartitionId, ReadError,
+    ReadRange, Soundness, Transaction, VerifyDepth, VerifyOptions, verify,
 };
 use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
@@ -29,32 +30,32 @@ fn options() -> DatabaseOptions {
     DatabaseOptions { partition_count: PARTITIONS, bucket_count: 2, ..no_reserve_options() }
 }
 
-async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
-    Database::open_with(io.clone(), Path::new(dir), options()).await
+async fn open(io: &Io, dir: &str) -> Result<Engine, OpenError> {
+    Engine::open_with(io.clone(), Path::new(dir), options()).await
 }
 
 /// Appends one event per id to a stream in bucket 0. The events are sized so that six fill a segment.
-async fn append(db: &Database, ids: std::ops::Range<u64>) {
+async fn append(db: &Engine, ids: std::ops::Range<u64>) {
     for id in ids {
         db.append_events(one_event(Uuid::nil(), id, 10_000)).await.unwrap();
     }
 }
 
 /// Enables the feature `order` as a cluster does, and returns the internal log record that marks it as enabled.
-async fn enable_order(io: &Io, db: &Database) -> EventRecord {
+async fn enable_order(io: &Io, db: &Engine) -> EventRecord {
     db.require_features(Feature::Order.into()).await.unwrap();
     db.append_events(note::enabled(io, Feature::Order, ExpectedVersion::Empty)).await.unwrap();
     notes(db).await.pop().unwrap()
 }
 
-async fn notes(db: &Database) -> Vec<EventRecord> {
+async fn notes(db: &Engine) -> Vec<EventRecord> {
     let (db, stream) = (db.with_notes(), NoteStream::Features.id());
     db.read_stream(HIDDEN, &stream, ReadRange::from(0, 10)).await.unwrap().events
 }
 
 /// Checks that `db` stores the internal record `note` and requires the features `notes` and `order`, while clients see
 /// only one stream with `events` events.
-async fn assert_hidden(db: &Database, note: &EventRecord, events: u64) {
+async fn assert_hidden(db: &Engine, note: &EventRecord, events: u64) {
     assert_eq!(notes(db).await, std::slice::from_ref(note));
     assert_eq!(db.features().to_string(), "notes order");
     assert_eq!(db.read_event(note.event_id).await.unwrap(), None);
@@ -233,7 +234,7 @@ fn internal_log_records_are_rejected_if_no_partition_ids_are_left_to_store_them(
     for (partition_count, hidden) in [(65_532, Some(65_532)), (65_534, None)] {
         run(6, |host| async move {
             let (io, options) = (host.boot(), DatabaseOptions { partition_count, ..options() });
-            let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
+            let db = Engine::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
             assert_eq!(db.hidden_partition(0), hidden.map(PartitionId::new));
             db.require_features(Feature::Order.into()).await.unwrap();
             let note = note::enabled(&io, Feature::Order, ExpectedVersion::Empty);

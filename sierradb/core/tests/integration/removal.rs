@@ -13,7 +13,7 @@ mod world;
 use std::assert_matches;
 
 use sierradb::backup::LogPlace;
-use sierradb::removal::Removal;
+use sierradb::internal::removal::Removal;
 use sierradb::{AppendError, ReadError, ReadRange, Transaction};
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, SimConfig, search_size};
 use uuid::Uuid;

@@ -10,9 +10,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
+use sierradb::internal::Engine;
 use sierradb::{
-    AppendError, Database, DatabaseOptions, Direction, ExpectedVersion, NewEvent, PartitionId,
-    Problem, ReadRange, StreamId, Transaction, VerifyOptions, verify,
+    AppendError, DatabaseOptions, Direction, ExpectedVersion, NewEvent, PartitionId, Problem,
+    ReadRange, StreamId, Transaction, VerifyOptions, verify,
 };
 use sierradb_io::sim::{Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io};
@@ -28,10 +29,10 @@ const STREAMS: u64 = 10;
 /// The number of events to append so that 17 segments are sealed, at four events per segment.
 const EVENTS: u64 = 70;
 
-async fn open(host: &SimHost) -> (Io, Database) {
+async fn open(host: &SimHost) -> (Io, Engine) {
     let options = DatabaseOptions { cache_capacity_bytes: 0, ..no_reserve_options() };
     let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
+    let db = Engine::open_with(io.clone(), Path::new("/data"), options).await.unwrap();
     wait_for_merges(&io).await;
     (io, db)
 }
@@ -57,7 +58,7 @@ fn event(id: u64, stream_number: u64, key: Uuid) -> Transaction {
     Transaction::new(key, key, [event]).unwrap()
 }
 
-async fn append(io: &Io, db: &Database, ids: Range<u64>) {
+async fn append(io: &Io, db: &Engine, ids: Range<u64>) {
     for id in ids {
         let result = db.append_events(event(id, id % STREAMS, KEY)).await.unwrap();
         assert_eq!((result.events[0].stream_version, result.duplicate), (id / STREAMS, false));
@@ -65,13 +66,13 @@ async fn append(io: &Io, db: &Database, ids: Range<u64>) {
     wait_for_merges(io).await;
 }
 
-async fn sequences(db: &Database, number: u64, direction: Direction) -> Vec<u64> {
+async fn sequences(db: &Engine, number: u64, direction: Direction) -> Vec<u64> {
     let range = ReadRange { direction, ..ReadRange::from(0, 1_000) };
     let batch = db.read_stream(PARTITION, &stream(number), range).await.unwrap();
     batch.events.iter().map(|event| event.partition_sequence).collect()
 }
 
-async fn assert_readable(db: &Database, events: u64) {
+async fn assert_readable(db: &Engine, events: u64) {
     for number in 0..STREAMS {
         let expected = (0..events).filter(|id| id % STREAMS == number);
         assert!(expected.clone().eq(sequences(db, number, Direction::Forward).await));
@@ -89,7 +90,7 @@ async fn problems(io: &Io) -> Vec<Problem> {
 }
 
 /// Returns the number of pages and frames that `work` reads. The block cache is disabled.
-async fn reads<T>(db: &Database, work: impl Future<Output = T>) -> u64 {
+async fn reads<T>(db: &Engine, work: impl Future<Output = T>) -> u64 {
     let before = db.stats().cache.misses;
     work.await;
     db.stats().cache.misses - before

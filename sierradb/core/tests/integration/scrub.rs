@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::Io;
 use sierradb_io::sim::{Fault, run};
 use uuid::Uuid;
@@ -21,17 +21,17 @@ fn file(segment: u64, extension: &str) -> String {
     format!("/data/buckets/00000/{segment:010}.{extension}")
 }
 
-async fn open(io: &Io) -> Database {
-    Database::open_with(io.clone(), Path::new("/data"), small_options()).await.unwrap()
+async fn open(io: &Io) -> Engine {
+    Engine::open_with(io.clone(), Path::new("/data"), small_options()).await.unwrap()
 }
 
-async fn filled(io: &Io) -> Database {
+async fn filled(io: &Io) -> Engine {
     let db = open(io).await;
     fill(io, &db).await;
     db
 }
 
-async fn fill(io: &Io, db: &Database) {
+async fn fill(io: &Io, db: &Engine) {
     for id in 1..=EVENTS {
         db.append_events(one_event(Uuid::nil(), id, 14_000)).await.unwrap();
     }
@@ -39,7 +39,7 @@ async fn fill(io: &Io, db: &Database) {
     assert_eq!(db.scrub_stats().segments, 5);
 }
 
-fn corrupt_segments(db: &Database) -> Vec<u64> {
+fn corrupt_segments(db: &Engine) -> Vec<u64> {
     db.damaged_places().into_iter().map(|(_, place)| place.segment).collect()
 }
 

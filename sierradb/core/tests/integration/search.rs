@@ -5,9 +5,10 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use sierradb::internal::Engine;
 use sierradb::{
-    AppendError, Condition, Database, DatabaseOptions, EventRecord, Extension, Filter, Key,
-    NewEvent, PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId, Transaction,
+    AppendError, Condition, DatabaseOptions, EventRecord, Extension, Filter, Key, NewEvent,
+    PartitionId, Problem, ReadError, ReadRange, Search, Selector, StreamId, Transaction,
 };
 use sierradb_io::sim::{Fault, SimHost, run, search_size};
 use sierradb_io::{Io, Prng};
@@ -23,7 +24,7 @@ const KEYS: [&str; 3] = ["order-1", SCHOOL, "plain"];
 
 struct Store {
     io: Io,
-    db: Database,
+    db: Engine,
     draws: Prng,
 }
 

@@ -5,7 +5,8 @@ use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
-use sierradb::{AppendError, Database, DatabaseOptions, OpenError, ReadRange};
+use sierradb::internal::Engine;
+use sierradb::{AppendError, DatabaseOptions, OpenError, ReadRange};
 use sierradb_io::sim::{Fault, OpFault, SimConfig, SimHost, Target, run, run_with};
 use sierradb_io::{DiskOp, Io};
 use uuid::Uuid;
@@ -19,16 +20,16 @@ fn options() -> DatabaseOptions {
     DatabaseOptions { segment_size_bytes: SEGMENT_SIZE_BYTES, ..small_options() }
 }
 
-async fn open(host: &SimHost) -> Database {
-    Database::open_with(host.boot(), Path::new(DIR), options()).await.unwrap()
+async fn open(host: &SimHost) -> Engine {
+    Engine::open_with(host.boot(), Path::new(DIR), options()).await.unwrap()
 }
 
-async fn append(db: &Database, number: u64) -> Result<(), AppendError> {
+async fn append(db: &Engine, number: u64) -> Result<(), AppendError> {
     let key = Uuid::from_u128(1);
     db.append_events(one_event(key, number + 1, 1000)).await.map(|_| ())
 }
 
-async fn count(db: &Database) -> u64 {
+async fn count(db: &Engine) -> u64 {
     let partition = db.partition_of_key(Uuid::from_u128(1));
     let batch = db.read_partition(partition, ReadRange::from(0, 10_000)).await.unwrap();
     u64::try_from(batch.events.len()).unwrap()
@@ -130,21 +131,21 @@ fn shutdown_does_not_hang_if_sealing_fails_while_the_writer_is_waiting_for_the_s
 }
 
 /// Opens a database with two buckets, and returns it with a partition key for each bucket.
-async fn open_two(io: &Io, segment_size_bytes: u64) -> (Database, [Uuid; 2]) {
+async fn open_two(io: &Io, segment_size_bytes: u64) -> (Engine, [Uuid; 2]) {
     let two = DatabaseOptions {
         partition_count: 2,
         bucket_count: 2,
         segment_size_bytes,
         ..small_options()
     };
-    let db = Database::open_with(io.clone(), Path::new(DIR), two).await.unwrap();
+    let db = Engine::open_with(io.clone(), Path::new(DIR), two).await.unwrap();
     let keys = [0, 1 << 46].map(Uuid::from_u128);
     assert_eq!(keys.map(|key| db.partition_of_key(key).get()), [0, 1]);
     (db, keys)
 }
 
 /// Asserts that several consecutive batches of appends to `key` are acknowledged promptly.
-async fn assert_appends(io: &Io, db: &Database, key: Uuid) {
+async fn assert_appends(io: &Io, db: &Engine, key: Uuid) {
     for batch in 0..4u64 {
         let number = |nth: u64| 5_000 + 10 * batch + nth;
         let append = |nth| db.begin_append(one_event(key, number(nth), 100));
@@ -271,7 +272,7 @@ fn startup_fails_if_a_rebuilt_index_is_unreadable() {
             let (op, target, fault) = (DiskOp::Read, index.clone(), OpFault::Eio);
             host.inject(Fault::On { op, target, after, fault });
         }
-        let refused = Database::open_with(host.boot(), Path::new(DIR), options()).await;
+        let refused = Engine::open_with(host.boot(), Path::new(DIR), options()).await;
         // Startup must fail. If it kept segment 2 indexed in memory instead, lookups would treat it as newer than the
         // sealed segment 3.
         let refused = refused.err().unwrap();

@@ -9,9 +9,10 @@ use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
+use sierradb::internal::Engine;
 use sierradb::{
-    AppendError, Database, DatabaseOptions, ReadRange, Soundness, StreamId, Transaction,
-    VerifyOptions, verify,
+    AppendError, DatabaseOptions, ReadRange, Soundness, StreamId, Transaction, VerifyOptions,
+    verify,
 };
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimHost, Target, run};
 use sierradb_io::{DiskOp, Io, OpenOptions};
@@ -23,18 +24,18 @@ fn options() -> DatabaseOptions {
     DatabaseOptions { segment_size_bytes: 128 << 10, ..small_options() }
 }
 
-async fn open(host: &SimHost) -> (Io, Database) {
+async fn open(host: &SimHost) -> (Io, Engine) {
     boot_and_open(host, options()).await
 }
 
-async fn append(db: &Database, versions: std::ops::Range<u64>) {
+async fn append(db: &Engine, versions: std::ops::Range<u64>) {
     let key = Uuid::from_u128(1);
     for version in versions {
         db.append_events(one_event(key, version + 1, 1000)).await.unwrap();
     }
 }
 
-async fn count(db: &Database) -> usize {
+async fn count(db: &Engine) -> usize {
     let partition = db.partition_of_key(Uuid::from_u128(1));
     db.read_partition(partition, ReadRange::from(0, 10_000)).await.unwrap().events.len()
 }
@@ -187,7 +188,7 @@ fn a_discarded_header_does_not_return_after_an_interrupted_startup() {
             let stored = usize::try_from(lose_first_frame(&host).await).unwrap();
             let io = host.boot();
             host.crash_at(CrashPoint::Completion(operation), CrashKind::Kill);
-            let opening = Database::open_with(io, Path::new(DIR), options());
+            let opening = Engine::open_with(io, Path::new(DIR), options());
             let is_finished = host.until_crash(opening).await.is_some();
             host.clear_faults();
             host.kill();

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use sierradb::{Database, DatabaseOptions};
+use sierradb::DatabaseOptions;
+use sierradb::internal::Engine;
 use sierradb_io::sim::{SimConfig, run_with};
 use uuid::Uuid;
 
@@ -15,7 +16,7 @@ fn hits(mark: &'static str, syncs_share_thread: bool) -> (u64, u64) {
     let config = SimConfig { syncs_share_thread, ..SimConfig::default() };
     run_with(1, config, move |host| async move {
         let options = DatabaseOptions { bucket_count: 2, ..DatabaseOptions::default() };
-        let db = Database::open_with(host.boot(), Path::new("/data"), options).await.unwrap();
+        let db = Engine::open_with(host.boot(), Path::new("/data"), options).await.unwrap();
         let key = Uuid::from_u128(1);
         for number in 1..5 {
             db.append_events(one_event(key, number, 100)).await.unwrap();

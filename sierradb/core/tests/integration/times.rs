@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use sierradb::{
-    Database, DatabaseOptions, EventDraft, EventName, ExpectedVersion, IdOrigin, ReadRange,
-    StreamId, Transaction,
-};
+use sierradb::internal::{Engine, EventDraft, IdOrigin};
+use sierradb::{DatabaseOptions, EventName, ExpectedVersion, ReadRange, StreamId, Transaction};
 use sierradb_io::Io;
 use sierradb_io::sim::{SimHost, run};
 use uuid::Uuid;
@@ -15,14 +13,14 @@ use crate::support::{boot_and_open, no_reserve_options, one_event};
 
 const KEY: Uuid = Uuid::from_u128(1);
 
-async fn open(host: &SimHost, bucket_count: u16) -> (Io, Database) {
+async fn open(host: &SimHost, bucket_count: u16) -> (Io, Engine) {
     let options =
         DatabaseOptions { partition_count: bucket_count, bucket_count, ..no_reserve_options() };
     boot_and_open(host, options).await
 }
 
 /// Appends an event without a timestamp, so that the store assigns the append time.
-async fn append(db: &Database, id: u128) {
+async fn append(db: &Engine, id: u128) {
     let event = EventDraft {
         event_id: Uuid::from_u128(id),
         id_origin: IdOrigin::Given,
@@ -38,7 +36,7 @@ async fn append(db: &Database, id: u128) {
 }
 
 /// Returns the timestamps of all events in the partition of `KEY`.
-async fn times(db: &Database) -> Vec<u64> {
+async fn times(db: &Engine) -> Vec<u64> {
     let partition = db.partition_of_key(KEY);
     let read = db.read_partition(partition, ReadRange::from(0, 1_000)).await.unwrap();
     read.events.iter().map(|event| event.timestamp_ns).collect()

@@ -1,7 +1,8 @@
 //! Converts store errors to [`Refusal`], which defines the code and message of each error reply.
 
+use sierradb::internal::Feature;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
-use sierradb::{AppendError, Feature, InvalidTransaction, ReadError};
+use sierradb::{AppendError, InvalidTransaction, ReadError};
 use sierradb_cluster::EnableError;
 use sierradb_protocol::{PartitionId, Refusal};
 

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::Args;
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::Io;
 
 use crate::base::config::{self, Config, parse_path};
@@ -47,7 +47,7 @@ async fn create(
     if !args.accept_new_disk {
         known.check()?;
     }
-    if Database::sizes_of(io, &config.dir).await?.is_some() {
+    if Engine::sizes_of(io, &config.dir).await?.is_some() {
         return Ok(format!("{dir} already holds a database"));
     }
     open_standalone(io, &config).await?.0.close().await;

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb::repair::{
     Hole, HoleLoss, Holes, LOST_EVENT_NAME, LostPartition, ManifestPlan, RepairError, TailLoss,
     accept_hole, accept_tail_loss, find_hole_effects, find_holes, find_manifest, find_tail_loss,
@@ -88,7 +88,7 @@ async fn repair_log(
     if finish_repair(io, dir, bucket).await? {
         writeln!(stdout(), "finished a repair that had been interrupted")?;
     }
-    let sizes = Database::sizes_of(io, dir).await.map_err(RepairError::from)?;
+    let sizes = Engine::sizes_of(io, dir).await.map_err(RepairError::from)?;
     let visible = sizes.map_or(u16::MAX, |sizes| sizes.partition_count);
     if args.accept_hole {
         let (loss, removals) = find_hole_effects(io, dir, bucket).await?;

@@ -1,4 +1,4 @@
-//! Takes the step that enables the [capabilities](sierradb::Feature::capabilities) of this release.
+//! Takes the step that enables the [capabilities](sierradb::internal::Feature::capabilities) of this release.
 //!
 //! Every node of a cluster tries the step from its start until it succeeds, which it does once all nodes are up and know
 //! the capabilities.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_io::Io;
 
 use super::store::Store;

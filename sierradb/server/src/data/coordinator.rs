@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sierradb::{Arrival, PendingAppend, Transaction};
+use sierradb::internal::Arrival;
+use sierradb::{PendingAppend, Transaction};
 use sierradb_io::{Io, NodeId, Shutdown, site};
 use sierradb_protocol::{ErrorCode, Refusal};
 

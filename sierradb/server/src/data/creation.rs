@@ -1,6 +1,6 @@
 //! Applies the setting `storage.allow_create`, which keeps a server from taking a lost data directory for a new one.
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_cluster::Node;
 use sierradb_io::Io;
 
@@ -14,7 +14,7 @@ use crate::base::start_error::StartError;
 pub(crate) async fn check(io: &Io, config: &Config) -> Result<(), StartError> {
     let dir = &config.dir;
     let is_allowed = config.may_create
-        || Database::sizes_of(io, dir).await?.is_some()
+        || Engine::sizes_of(io, dir).await?.is_some()
             && !Node::stored_membership(io, dir).await?.is_some_and(|it| it.is_placeholder);
     is_allowed.then_some(()).ok_or_else(|| StartError::NoDatabase { dir: dir.clone() })
 }

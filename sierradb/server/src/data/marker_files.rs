@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use sierradb::backup::AccessFile;
-use sierradb::{Database, Feature};
+use sierradb::internal::{Engine, Feature};
 use sierradb_io::{DiskError, DiskErrorKind, Io, OpenOptions};
 use sierradb_protocol::PartitionId;
 
@@ -91,11 +91,7 @@ impl MarkerFile {
 }
 
 /// Call this before the node key is created, because an existing key shows that a server has used the directory.
-pub(crate) async fn mark_if_new(
-    io: &Io,
-    dir: &Path,
-    database: &Database,
-) -> Result<(), UsersError> {
+pub(crate) async fn mark_if_new(io: &Io, dir: &Path, database: &Engine) -> Result<(), UsersError> {
     if has_events(database) || database.features().contains(Feature::Users) {
         return Ok(());
     }
@@ -117,7 +113,7 @@ pub(crate) async fn is_new_database(io: &Io, dir: &Path) -> Result<bool, UsersEr
 }
 
 /// Whether a client has appended anything to this node.
-pub(crate) fn has_events(database: &sierradb::Database) -> bool {
+pub(crate) fn has_events(database: &sierradb::internal::Engine) -> bool {
     let feed = database.watch_all();
     (0..database.partition_count()).any(|it| feed.watermark(PartitionId::new(it)) > 0)
 }

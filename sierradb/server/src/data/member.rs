@@ -24,7 +24,8 @@ mod waiting;
 use std::path::Path;
 use std::sync::Arc;
 
-use sierradb::{Database, DatabaseOptions, OpenError};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, OpenError};
 use sierradb_cluster::{
     BootstrapMode, ClusterSpec, JoinError, JoinInfo, Node, NodeOptions, StoredMembership,
     with_key_rule,
@@ -332,7 +333,7 @@ fn with_cluster_sizes(options: &DatabaseOptions, charter: &ClusterSpec) -> Datab
 async fn load_identity(
     io: &Io,
     dir: &Path,
-    database: Database,
+    database: Engine,
 ) -> Result<([u8; 32], String), StartError> {
     let (sender, receiver) = oneshot::channel();
     let (world, dir) = (io.clone(), dir.to_owned());

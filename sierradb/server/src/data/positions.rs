@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use sierradb::{Horizon, ReadError, ReadRange, TimedEvent};
+use sierradb::internal::{Horizon, TimedEvent};
+use sierradb::{ReadError, ReadRange};
 use sierradb_protocol::{PartitionId, Position, Refusal};
 
 use super::store::Store;

@@ -1,6 +1,6 @@
 //! One interface to the data for handlers, whether the server is single-node or a cluster member.
 //!
-//! A [`Store`] wraps the local [`Database`] and, in a cluster, the [`Node`]. Without a node, every call goes to the database.
+//! A [`Store`] wraps the local [`Engine`] and, in a cluster, the [`Node`]. Without a node, every call goes to the database.
 //! With one, appends go to the leader of their bucket, and reads go through the node, so they see everything that was
 //! committed when they began. Reads for subscriptions use the local replica if it is caught up and may be served, and
 //! otherwise fall back to the node.
@@ -12,11 +12,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Origin};
-use sierradb::note::NoteStream;
+use sierradb::internal::note::NoteStream;
+use sierradb::internal::{Arrival, Engine, Feature, Horizon, Source, Subject, TimedEvent};
 use sierradb::{
-    AppendError, Arrival, Database, EventBatch, EventPlace, EventRecord, EventVisitor, Feature,
-    Horizon, Matches, PendingAppend, ReadError, ReadRange, Search, Source, Stats, Subject,
-    TimedEvent, Transaction, Visited,
+    AppendError, EventBatch, EventPlace, EventRecord, EventVisitor, Matches, PendingAppend,
+    ReadError, ReadRange, Search, Stats, Transaction, Visited,
 };
 use sierradb_cluster::{BucketView, EnableError, Node, NodeView};
 use sierradb_io::NodeId;
@@ -33,14 +33,14 @@ const LARGE_WHOLE_READS: usize = 2;
 /// The local database and, in a cluster, its node.
 #[derive(Clone)]
 pub(crate) struct Store {
-    database: Database,
+    database: Engine,
     node: Option<Node>,
     /// The permits for [`LARGE_WHOLE_READS`].
     pub(super) large_whole_reads: Arc<Semaphore>,
 }
 
-impl From<Database> for Store {
-    fn from(database: Database) -> Self {
+impl From<Engine> for Store {
+    fn from(database: Engine) -> Self {
         let large_whole_reads = Arc::new(Semaphore::new(LARGE_WHOLE_READS));
         Self { database, node: None, large_whole_reads }
     }
@@ -53,7 +53,7 @@ impl From<Node> for Store {
 }
 
 impl Store {
-    pub(crate) fn local(&self) -> &Database {
+    pub(crate) fn local(&self) -> &Engine {
         &self.database
     }
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
 use futures_util::future::try_join_all;
-use sierradb::{ReadError, Search, Sources};
+use sierradb::internal::Sources;
+use sierradb::{ReadError, Search};
 use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Position, Refusal};
 

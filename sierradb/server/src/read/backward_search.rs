@@ -5,7 +5,8 @@
 //! or too much work is bisected. If the index rules out the events in between, the number of steps is therefore
 //! logarithmic in the distance to the next match.
 
-use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search, TimedEvent};
+use sierradb::internal::TimedEvent;
+use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_protocol::{PartitionId, Position};
 
 use super::plan::ReadContext;

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use sierradb::{
-    EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, Source, Sources, Subject,
-    WatchAll,
-};
+use sierradb::internal::{Source, Sources, Subject};
+use sierradb::{EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, WatchAll};
 use sierradb_cluster::BucketWatch;
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;

@@ -2,7 +2,8 @@
 //! not valid for this database.
 
 use futures_util::TryStreamExt;
-use sierradb::{ReadError, Source, Sources, Subject};
+use sierradb::ReadError;
+use sierradb::internal::{Source, Sources, Subject};
 use sierradb_io::mutant;
 use sierradb_protocol::command::AllStart;
 use sierradb_protocol::{Cursor, CursorFault, PartitionId, Position, Refusal};

@@ -8,7 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use sierradb::{EventRecord, Horizon, ReadRange, TimedEvent};
+use sierradb::internal::{Horizon, TimedEvent};
+use sierradb::{EventRecord, ReadRange};
 use sierradb_protocol::PartitionId;
 
 use crate::base::knobs::SUBSCRIPTION_BATCH_EVENTS;

@@ -10,7 +10,8 @@
 use bytes::BytesMut;
 use futures_util::future::{join, try_join_all};
 use futures_util::{FutureExt, StreamExt};
-use sierradb::{Horizon, ReadError, ReadRange, Sources, TimedEvent};
+use sierradb::internal::{Horizon, Sources, TimedEvent};
+use sierradb::{ReadError, ReadRange};
 use sierradb_protocol::reply::PageHead;
 use sierradb_protocol::{Cursor, PartitionId, Refusal};
 

@@ -4,7 +4,8 @@
 //! them at the front of the buffer.
 
 use bytes::{Buf, BytesMut};
-use sierradb::{EventRecord, TimedEvent};
+use sierradb::EventRecord;
+use sierradb::internal::TimedEvent;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_positioned};
 

@@ -4,7 +4,8 @@
 //! events, so the server reports it. The position of the next event to be appended is valid, and is not reported.
 
 use bytes::Bytes;
-use sierradb::{ReadError, Source, Subject};
+use sierradb::ReadError;
+use sierradb::internal::{Source, Subject};
 
 use crate::data::store::Store;
 use crate::read::batch::read_unfiltered;

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use sierradb::{EventRecord, ReadError, Source, Sources, Subject};
+use sierradb::internal::{Source, Sources, Subject};
+use sierradb::{EventRecord, ReadError};
 use sierradb_io::{TaskName, site};
 use tokio::sync::oneshot;
 

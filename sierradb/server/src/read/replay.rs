@@ -2,7 +2,7 @@
 //!
 //! The page is the same as that of a [merge of the partitions](super::merge), which continues wherever this path stops.
 
-use sierradb::{Horizon, LogMerge, MergeStop};
+use sierradb::internal::{Horizon, LogMerge, MergeStop};
 use sierradb_protocol::Position;
 use sierradb_protocol::reply::write_positioned;
 

@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use bytes::BytesMut;
-use sierradb::{
-    Direction, EventRef, EventVisitor, Immediate, ReadError, ReadRange, Subject, Visited,
-};
+use sierradb::internal::{Immediate, Subject};
+use sierradb::{Direction, EventRef, EventVisitor, ReadError, ReadRange, Visited};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_scan_ahead};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
@@ -49,7 +48,7 @@ impl Source {
     /// If `start` is greater than the position of the next event to be appended, returns where the stream or partition
     /// ends.
     async fn check_past_end(&self, database: &Store, start: u64) -> Option<StartPastEnd> {
-        let source = sierradb::Source::new(self.partition(), self.subject(), start);
+        let source = sierradb::internal::Source::new(self.partition(), self.subject(), start);
         past_end::find(database, std::iter::once(&source)).await.pop()
     }
 }

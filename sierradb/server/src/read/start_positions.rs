@@ -1,7 +1,8 @@
 //! Resolves the streams or partitions of a read or subscription, and their start positions. Positions are clamped to
 //! `POSITION_MAX`.
 
-use sierradb::{ReadError, Source, Sources, Subject};
+use sierradb::ReadError;
+use sierradb::internal::{Source, Sources, Subject};
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::command::{FollowFrom, StreamSource};
 use sierradb_protocol::limits::POSITION_MAX;

@@ -2,9 +2,9 @@
 //! and many streams that lack the prefix.
 
 use bytes::{Bytes, BytesMut};
+use sierradb::internal::Subject;
 use sierradb::{
     EventBatch, EventRef, EventVisitor, Filter, Matches, ReadError, ReadRange, Search, Selector,
-    Subject,
 };
 use sierradb_io::mutant;
 use sierradb_net::{Dialect, Encoder};

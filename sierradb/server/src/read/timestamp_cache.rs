@@ -7,7 +7,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use sierradb::Subject;
+use sierradb::internal::Subject;
 use sierradb_io::{Map, map};
 use sierradb_protocol::PartitionId;
 

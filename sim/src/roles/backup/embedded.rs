@@ -4,10 +4,10 @@
 //! backup must then combine the intact frames of the database and of the backup, or keep failing if the same frame is
 //! corrupt in both.
 
-use sierradb::Database;
 use sierradb::backup::{
     BackupError, BackupOptions, Location, RestoreOptions, back_up_to, inspect, restore_from,
 };
+use sierradb::internal::Engine;
 use sierradb_io::{Io, Prng};
 
 use super::machine;
@@ -64,8 +64,7 @@ impl Operator<'_> {
             if let Some(plain) = segment.and_then(|it| compacted::decompress(&it)) {
                 data.write_file(data.segment_path(file), &plain);
             }
-            let opened =
-                Database::open_with(io.clone(), &data.dir, database_options(catalog)).await;
+            let opened = Engine::open_with(io.clone(), &data.dir, database_options(catalog)).await;
             let mut database = opened.map_err(|it| failed(&it))?;
             mirror.host.flip_bit(mirror.segment_path(file), ours, 7);
             data.host.flip_bit(data.segment_path(file), theirs, 7);

@@ -5,7 +5,8 @@
 //! completes it.
 
 use sierradb::backup::Report;
-use sierradb::{Database, DatabaseOptions, OpenError, Soundness, VerifyOptions, verify};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, OpenError, Soundness, VerifyOptions, verify};
 use sierradb_io::{Io, Prng};
 use sierradb_server::tool::{RestoreArgs, parse_time, run_restore_on};
 
@@ -197,7 +198,7 @@ impl Operator<'_> {
                 || job.target.has_file("manifest")
                 || (has_exited && job.target.has_file("LOCK"));
             if has_begun {
-                Some(Database::open_with(io.clone(), dir, options).await.map(drop))
+                Some(Engine::open_with(io.clone(), dir, options).await.map(drop))
             } else {
                 None
             }

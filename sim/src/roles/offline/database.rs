@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sierradb::id::{default_partition_key, uuid_v7_with_partition_hash_in};
+use sierradb::internal::Engine;
 use sierradb::{
-    Database, DatabaseOptions, EventRecord, ExpectedVersion, Extension, NewEvent, OpenError,
-    PartitionId, Preallocate, ReadRange, StreamId, Transaction,
+    DatabaseOptions, EventRecord, ExpectedVersion, Extension, NewEvent, OpenError, PartitionId,
+    Preallocate, ReadRange, StreamId, Transaction,
 };
 use uuid::Uuid;
 
@@ -43,8 +44,8 @@ pub(super) fn options(sizes: ManifestSizes) -> DatabaseOptions {
     }
 }
 
-pub(super) async fn open(bench: &TestBench, sizes: ManifestSizes) -> Result<Database, OpenError> {
-    Database::open_with(bench.io.clone(), dir(), options(sizes)).await
+pub(super) async fn open(bench: &TestBench, sizes: ManifestSizes) -> Result<Engine, OpenError> {
+    Engine::open_with(bench.io.clone(), dir(), options(sizes)).await
 }
 
 /// Appends to every bucket, and enough to one of them that it has several segments. Then closes or kills the database, and
@@ -84,7 +85,7 @@ pub(super) async fn populate(
 }
 
 /// Changes the memory limits of the running database, and checks that its caches shrink to fit.
-fn resize_caches(bench: &mut TestBench, database: &Database) -> CheckResult {
+fn resize_caches(bench: &mut TestBench, database: &Engine) -> CheckResult {
     let mut size = || bench.rng.pick(&[0, 256, 4 << 10, 1 << 20]).copied().unwrap_or(0);
     let (heads, filters, streams) = (size(), size(), size());
     database.set_head_memory(heads);
@@ -101,7 +102,7 @@ fn resize_caches(bench: &mut TestBench, database: &Database) -> CheckResult {
 /// streams start with `prefix`.
 pub(super) async fn append(
     bench: &mut TestBench,
-    database: &Database,
+    database: &Engine,
     prefix: &str,
     key: Uuid,
     max_len: u64,
@@ -185,7 +186,7 @@ pub(super) async fn read_back(
 /// Reads a whole partition in batches. A batch may end early at a corrupt index page; the next read then rebuilds the
 /// index.
 pub(super) async fn read_partition(
-    database: &Database,
+    database: &Engine,
     partition: u16,
 ) -> CheckResult<Vec<SeenEvent>> {
     let mut events: Vec<SeenEvent> = Vec::new();
@@ -206,7 +207,7 @@ pub(super) async fn read_partition(
 }
 
 /// Checks that the database finds the current version and, by id, the last event of a sample of streams.
-async fn read_streams(database: &Database, log: &Log) -> CheckResult {
+async fn read_streams(database: &Engine, log: &Log) -> CheckResult {
     let heads: BTreeMap<_, _> =
         log.visible_events().map(|it| ((it.partition, &it.stream), it)).collect();
     for head in heads.values().step_by(heads.len().div_ceil(CHECKED_STREAMS).max(1)) {
@@ -223,7 +224,7 @@ async fn read_streams(database: &Database, log: &Log) -> CheckResult {
 
 /// Checks that the log's last note (internal log record) cannot be read, either by event id or by scanning its
 /// partition.
-async fn require_note_hidden(database: &Database, log: &Log) -> CheckResult {
+async fn require_note_hidden(database: &Engine, log: &Log) -> CheckResult {
     let Some(note) = log.notes().last() else { return Ok(()) };
     let by_id = database.read_event(Uuid::from_u128(note.id)).await;
     let scanned =

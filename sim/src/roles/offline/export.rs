@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use sierradb::export::{Export, ExportDepth, ExportOptions, ExportedPart, Filler};
+use sierradb::internal::export::{Export, ExportDepth, ExportOptions, ExportedPart, Filler};
 
 use super::check::{ensure, ensure_eq, ensure_ok};
 use super::database::SECRET;

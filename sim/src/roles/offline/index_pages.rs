@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use sierradb::{Database, PartitionId, ReadRange, Search, StreamId};
+use sierradb::internal::Engine;
+use sierradb::{PartitionId, ReadRange, Search, StreamId};
 use sierradb_protocol::Selector;
 
 use super::check::{ensure_items_eq, ensure_ok};
@@ -85,7 +86,7 @@ async fn check_reads(bench: &mut TestBench, sizes: ManifestSizes, logs: &[Log]) 
 }
 
 async fn search(
-    database: &Database,
+    database: &Engine,
     partition: u16,
     selector: Selector,
 ) -> CheckResult<Vec<SeenEvent>> {

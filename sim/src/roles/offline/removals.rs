@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb::removal::{Removal, Targets};
+use sierradb::internal::Feature;
+use sierradb::internal::removal::{Removal, Targets};
 use sierradb::repair::LOST_EVENT_NAME;
-use sierradb::{ExpectedVersion, Feature, PartitionId, Soundness, VerifyOptions};
+use sierradb::{ExpectedVersion, PartitionId, Soundness, VerifyOptions};
 use uuid::Uuid;
 
 use super::check::{ensure, ensure_eq, ensure_items_eq, ensure_ok};

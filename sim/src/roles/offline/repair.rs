@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sierradb::internal::Engine;
 use sierradb::repair::{
     HoleLoss, LOST_EVENT_NAME, LOST_STREAM_PREFIX, RepairError, accept_hole, accept_tail_loss,
     find_hole_effects, find_tail_loss, finish_repair,
 };
-use sierradb::{Database, OpenError, Problem, VerifyOptions};
+use sierradb::{OpenError, Problem, VerifyOptions};
 use sierradb_io::Io;
 
 use super::check::{ensure, ensure_eq, ensure_err, ensure_ok, violation};
@@ -89,7 +90,7 @@ impl Operator {
             }
         }
         self.has_started_server = true;
-        match Database::open_with(io.clone(), dir(), database::options(self.sizes)).await {
+        match Engine::open_with(io.clone(), dir(), database::options(self.sizes)).await {
             Err(OpenError::Incomplete { .. }) => self.cuts_tail = true,
             opened => opened?.close().await,
         }

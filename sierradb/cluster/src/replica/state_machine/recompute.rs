@@ -1,7 +1,7 @@
 //! Checks a replica's bookkeeping against the state of the `raft` crate in simulation.
 
 use raft::StateRole;
-use sierradb::replica::Membership;
+use sierradb::internal::replica::Membership;
 
 use super::Replica;
 

@@ -11,8 +11,9 @@ use sierradb_io::sim::{SimConfig, run_with};
 use super::*;
 use crate::base::note::{self, NoteStream};
 use crate::base::removal::{Removal, Targets};
+use crate::internal::Feature;
 use crate::repair::LOST_EVENT_NAME;
-use crate::{Feature, ReadRange, Soundness, VerifyOptions, verify};
+use crate::{ReadRange, Soundness, VerifyOptions, verify};
 
 type Corruptor = fn(&SimHost);
 
@@ -159,7 +160,7 @@ async fn restored_with_holes(io: &Io, snapshot: &Snapshot) -> Result<(Vec<u64>, 
     let report = verify(io, dir, VerifyOptions::default(), &mut |_| {}).await.unwrap();
     assert_eq!(report.soundness, Soundness::Sound, "{:?}", report.findings);
 
-    let database = Database::open_with(io.clone(), dir, options()).await.unwrap();
+    let database = Engine::open_with(io.clone(), dir, options()).await.unwrap();
     let read = database.read_partition(PartitionId::new(0), ReadRange::from(0, 100)).await;
     let events = read.unwrap().events;
     let count = u64::try_from(events.len()).unwrap();
@@ -246,7 +247,7 @@ fn unapplied_erasures_do_not_fail_the_restore_of_a_log_that_has_lost_all_frames(
     for (seed, harm) in (0..).zip(cases) {
         run(seed, |host| async move {
             let (io, mirror) = (host.boot(), Path::new("/mirror"));
-            let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
+            let database = Engine::open_with(io.clone(), Path::new("/data"), options()).await;
             let database = database.unwrap();
             append(&database, 0..2).await;
             let older = run_into(&io, &database, "/mirror").await.unwrap().snapshot;

@@ -15,7 +15,7 @@ async fn restored_at(io: &Io, dir: &str, at: RestorePoint) -> Result<Restored, B
         .await
 }
 
-async fn positions(database: &Database) -> Vec<Position> {
+async fn positions(database: &Engine) -> Vec<Position> {
     let partition = PartitionId::new(0);
     let events = database.read_timed(partition, ReadRange::from(0, 100)).await.unwrap();
     let position = |(sequence, (time_ns, _))| Position { time_ns, partition, sequence };
@@ -26,7 +26,7 @@ async fn positions(database: &Database) -> Vec<Position> {
 fn a_continuous_backup_has_each_event_within_seconds_and_the_last_ones_when_it_stops() {
     run(11, |host| async move {
         let (io, stop) = (host.boot(), Shutdown::new());
-        let database = Database::open_with(io.clone(), Path::new("/data"), options()).await;
+        let database = Engine::open_with(io.clone(), Path::new("/data"), options()).await;
         let (database, location) = (database.unwrap(), Location::Directory(Path::new(MIRROR)));
         let (mut origin, on_report) = (database.clone(), &mut |_| {});
         let following =
@@ -74,7 +74,7 @@ fn no_database_opens_in_the_target_of_a_restore_that_was_interrupted_in_its_sear
             () = stop.cancelled() => {}
             _ = restore_from(&io, Location::Directory(Path::new(MIRROR)), target, options, on_report) => panic!(),
         }
-        let opened = Database::open_with(io.clone(), target, super::options()).await;
+        let opened = Engine::open_with(io.clone(), target, super::options()).await;
         assert_matches!(opened, Err(OpenError::Restoring { .. }));
         assert_eq!(restored_at(&io, "/new/data", at).await.unwrap().snapshot.events, [20, 0]);
     });

@@ -10,12 +10,12 @@ use super::*;
 /// A rate at which copying one segment takes 1.5 s.
 const SLOW: Pace = Pace { bytes_per_second: 40_000 };
 
-async fn open(io: &Io, dir: &str) -> Result<Database, OpenError> {
-    Database::open_with(io.clone(), Path::new(dir), options()).await
+async fn open(io: &Io, dir: &str) -> Result<Engine, OpenError> {
+    Engine::open_with(io.clone(), Path::new(dir), options()).await
 }
 
 /// Backs up into `/mirror` with a timeout of 2 s. Returns whether the backup finished.
-async fn run_briefly(io: &Io, database: &Database) -> bool {
+async fn run_briefly(io: &Io, database: &Engine) -> bool {
     let (mut origin, on_progress) = (database.clone(), &mut |_| {});
     let run = back_up_to(
         io,

@@ -10,8 +10,9 @@ use crate::base::id::uuid_v7_with_partition_hash_in;
 use crate::base::limits::MAX_TRIM_BATCHES;
 use crate::base::note::{self, NoteStream};
 use crate::base::removal::{Removal, Targets};
+use crate::internal::Feature;
 use crate::repair::LOST_EVENT_NAME;
-use crate::{EventRecord, Feature, ReadRange, VerifyOptions, verify};
+use crate::{EventRecord, ReadRange, VerifyOptions, verify};
 
 const PARTITIONS: u16 = 8;
 
@@ -27,13 +28,13 @@ impl GroupSplitter for NoGroups {
     }
 }
 
-async fn open(io: &Io, dir: &str, bucket_count: u16) -> Result<Database, OpenError> {
+async fn open(io: &Io, dir: &str, bucket_count: u16) -> Result<Engine, OpenError> {
     let options = DatabaseOptions { partition_count: PARTITIONS, bucket_count, ..options() };
-    Database::open_with(io.clone(), Path::new(dir), options).await
+    Engine::open_with(io.clone(), Path::new(dir), options).await
 }
 
 /// Creates a database of two buckets with `count` events in each partition.
-async fn filled(io: &Io, count: u16) -> Database {
+async fn filled(io: &Io, count: u16) -> Engine {
     let database = open(io, "/data", 2).await.unwrap();
     for feature in [Feature::Redaction, Feature::Trim] {
         database.require_features(feature.into()).await.unwrap();
@@ -63,7 +64,7 @@ fn targets(partition: u16, sequences: std::ops::Range<u64>) -> Targets {
 }
 
 /// Appends a note to the stream `removals` of bucket 0.
-async fn remove(io: &Io, database: &Database, content: (&str, Bytes)) {
+async fn remove(io: &Io, database: &Engine, content: (&str, Bytes)) {
     let note = note::new(io, (0, NoteStream::Removals), content, ExpectedVersion::Any);
     database.append_events(note).await.unwrap();
 }
@@ -92,7 +93,7 @@ async fn refusal(io: &Io, bucket_count: u16, options: RestoreOptions) -> String 
 }
 
 /// Returns the visible events, and the number of trimmed events that can be restored.
-async fn contents(database: &Database) -> (Vec<EventRecord>, u64) {
+async fn contents(database: &Engine) -> (Vec<EventRecord>, u64) {
     let (mut events, mut undoable) = (Vec::new(), 0);
     for partition in (0..PARTITIONS).map(PartitionId::new) {
         events.extend(

@@ -6,9 +6,9 @@ fn with_learner(index: u64) -> Membership {
     Membership { index, number: 1, learners: vec![1 << 32 | 4], ..Membership::first(vec![1, 2, 3]) }
 }
 
-async fn open_found(io: &Io) -> (Database, Vec<ReplicaLog>) {
+async fn open_found(io: &Io) -> (Engine, Vec<ReplicaLog>) {
     let none = Members { own: 1, voters: BTreeMap::new() };
-    Database::open_all_replicas(io.clone(), Path::new(DIR), options(), none).await.unwrap()
+    Engine::open_all_replicas(io.clone(), Path::new(DIR), options(), none).await.unwrap()
 }
 
 /// Cuts the power, restarts, and returns the recovered membership.
@@ -55,7 +55,7 @@ fn truncated_membership_change_is_not_applied_at_startup() {
 }
 
 /// Opens a database whose replica has three committed events.
-async fn with_events(io: &Io) -> Database {
+async fn with_events(io: &Io) -> Engine {
     let (database, log) = open(io, 1).await;
     log.lead(2);
     let entries = planned(io, &database, &log, &[1, 2, 3]);

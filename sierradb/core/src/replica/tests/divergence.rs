@@ -3,7 +3,7 @@
 use super::*;
 
 /// Opens a log with 20 entries in three segments, of which those up to index 18 are committed.
-async fn filled(host: &SimHost) -> (Database, ReplicaLog) {
+async fn filled(host: &SimHost) -> (Engine, ReplicaLog) {
     let io = host.boot();
     let (database, log) = open(&io, 1).await;
     log.lead(2);
@@ -49,7 +49,7 @@ fn moving_a_diverged_replica_aside_is_atomic_under_power_loss() {
             host.clear_faults();
             host.power_loss();
             let none = Members { own: 0, voters: BTreeMap::new() };
-            let opened = Database::open_all_replicas(host.boot(), Path::new(DIR), options(), none);
+            let opened = Engine::open_all_replicas(host.boot(), Path::new(DIR), options(), none);
             let (_database, logs) = opened.await.unwrap();
             let folder = if logs.is_empty() { "00000/diverged-1" } else { "00000" };
             for name in ["state", "0000000001.seg", "0000000002.seg", "0000000003.seg"] {

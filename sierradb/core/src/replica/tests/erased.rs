@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::Feature;
-use crate::removal::{Removal, Targets};
+use crate::internal::Feature;
+use crate::internal::removal::{Removal, Targets};
 
 /// Stores 20 events and a tombstone for the first `erased` of them, and returns the events' original entries.
 async fn store_and_erase(
     io: &Io,
-    (database, log): &(Database, ReplicaLog),
+    (database, log): &(Engine, ReplicaLog),
     erased: u64,
 ) -> Vec<ReplicaEntry> {
     database.require_features(Feature::Redaction.into()).await.unwrap();
@@ -64,7 +64,7 @@ fn replica_treats_redacted_events_as_erased_before_it_receives_the_erase_record(
         store_and_erase(&io, &leader, 7).await;
         let copy = Path::new("/copy");
         let (learner, logs) =
-            Database::open_replicas(io.clone(), copy, options(), members(2)).await.unwrap();
+            Engine::open_replicas(io.clone(), copy, options(), members(2)).await.unwrap();
         learner.require_features(Feature::Redaction.into()).await.unwrap();
         for index in 2..12 {
             let entries = leader.1.fetch(index, index + 1, 1).await.unwrap();

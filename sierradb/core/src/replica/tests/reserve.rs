@@ -5,7 +5,7 @@ fn full_replica_uses_its_reserve_only_for_entries_that_the_leader_has_granted() 
     simulated(async |host| {
         let io = host.boot();
         let options = DatabaseOptions { min_free_bytes: 4 << 20, ..options() };
-        let opened = Database::open_replicas(io.clone(), Path::new(DIR), options, members(1)).await;
+        let opened = Engine::open_replicas(io.clone(), Path::new(DIR), options, members(1)).await;
         let (database, log) = opened.map(|(it, mut logs)| (it, logs.remove(0))).unwrap();
         log.lead(2);
         let mut entries = planned(&io, &database, &log, &Vec::from_iter(1..=60));

@@ -24,10 +24,10 @@ impl TestRng {
     }
 }
 
-async fn open_wide(host: &SimHost) -> (Io, Database) {
+async fn open_wide(host: &SimHost) -> (Io, Engine) {
     let io = host.boot();
     let options = DatabaseOptions { partition_count: PARTITIONS, ..no_reserve_options() };
-    let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
+    let db = Engine::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
     (io, db)
 }
 
@@ -50,7 +50,7 @@ fn random_transaction(dice: &mut TestRng) -> Transaction {
     Transaction::new(key, key, events).unwrap()
 }
 
-async fn all_events(db: &Database) -> Vec<Vec<EventRecord>> {
+async fn all_events(db: &Engine) -> Vec<Vec<EventRecord>> {
     let mut all = Vec::new();
     for partition in 0..PARTITIONS {
         let range = ReadRange::from(0, 10_000);
@@ -140,7 +140,7 @@ async fn repair_hole(host: &SimHost, dice: &mut TestRng) -> Option<bool> {
     if host.until_crash(accept_hole(&io, dir, &loss)).await.is_none() {
         let io = host.boot();
         let options = DatabaseOptions { partition_count: PARTITIONS, ..no_reserve_options() };
-        match Database::open_with(io, dir, options).await {
+        match Engine::open_with(io, dir, options).await {
             Err(OpenError::Repairing { bucket_id, .. }) => assert_eq!(bucket_id, 0),
             opened => opened.unwrap().close().await,
         }
@@ -198,7 +198,7 @@ async fn corrupt_and_repair(host: &SimHost, dice: &mut TestRng, before: &[Vec<Ev
     db.close().await;
 }
 
-async fn check_versions(db: &Database, events: &[Vec<EventRecord>]) {
+async fn check_versions(db: &Engine, events: &[Vec<EventRecord>]) {
     let events = events.iter().flatten();
     let streams: BTreeSet<_> = events.map(|it| (it.partition_id, it.stream_id.clone())).collect();
     for (partition, stream) in streams {

@@ -61,7 +61,7 @@ fn a_corrupt_repair_marker_keeps_the_database_closed() {
         host.put_file(segment(1).with_file_name("replacing"), &[7; 32]);
         let finished = finish_repair(&io, dir, 0).await;
         assert_matches!(finished, Err(RepairError::Interrupted { .. }));
-        let error = Database::open_with(io, dir, no_reserve_options()).await.err();
+        let error = Engine::open_with(io, dir, no_reserve_options()).await.err();
         assert_matches!(error, Some(OpenError::Repairing { .. }));
     });
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::support::verify_dir;
 
 /// Closes the database and deletes its checkpoint, so that the next startup replays the whole log.
-async fn close(host: &SimHost, db: Database) {
+async fn close(host: &SimHost, db: Engine) {
     db.close().await;
     host.remove_file(segment(1).with_extension("ckp"));
 }

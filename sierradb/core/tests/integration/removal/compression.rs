@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sierradb::{DatabaseOptions, Direction, Feature, ReadRange};
+use sierradb::internal::Feature;
+use sierradb::{DatabaseOptions, Direction, ReadRange};
 
 use super::losses::{append_singles, leave_free, on_small_disk, repair};
 use super::world::{DIR, PARTITION, World, file};

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use sierradb::removal::Removal;
+use sierradb::internal::removal::Removal;
 use sierradb::{ReadError, ReadRange};
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{Fault, OpFault, SimConfig, Target};

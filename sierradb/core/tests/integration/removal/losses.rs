@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sierradb::backup::{
     BackupOptions, Location, Report, RestoreOptions, Restored, back_up_to, inspect, restore_from,
 };
-use sierradb::removal::Removal;
+use sierradb::internal::removal::Removal;
 use sierradb::repair::{
     LOST_EVENT_NAME, RemovalLoss, accept_hole, find_hole_effects, find_hole_loss, finish_repair,
 };

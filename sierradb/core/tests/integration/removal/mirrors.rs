@@ -8,8 +8,8 @@ use sierradb::backup::{
     BackupError, BackupOptions, Cut, Frames, Location, LogPlace, Origin, Pace, Report,
     RestoreOptions, Restored, Snapshot, back_up_to, inspect, restore_from,
 };
-use sierradb::removal::Removal;
-use sierradb::{Database, Feature};
+use sierradb::internal::removal::Removal;
+use sierradb::internal::{Engine, Feature};
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{CrashKind, CrashPoint, Fault, OpFault, SimConfig, Target, search_size};
 
@@ -30,7 +30,7 @@ struct BackupRun {
 
 /// A backup source that returns a fixed, older snapshot but serves frames from the current database.
 pub(super) struct ChangedOrigin {
-    pub(super) db: Database,
+    pub(super) db: Engine,
     pub(super) snapshot: Snapshot,
 }
 

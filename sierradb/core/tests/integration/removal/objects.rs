@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use sierradb::backup::{BackupError, Location, Report, inspect};
-use sierradb::removal::Removal;
+use sierradb::internal::removal::Removal;
 use sierradb_io::sim::{Knobs, SimConfig};
 use sierradb_io::{Object, ObjectFut, Objects, Precondition, Revision};
 use tokio::sync::Notify;

@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
-use sierradb::removal::{Removal, Targets};
+use sierradb::internal::Feature;
+use sierradb::internal::export::{Export, ExportDepth, ExportOptions, Filler};
+use sierradb::internal::removal::{Removal, Targets};
 use sierradb::repair::{
     accept_hole, accept_tail_loss, find_hole_loss, find_manifest, find_tail_loss, rebuild_manifest,
 };
-use sierradb::{DumpItem, ExpectedVersion, Feature, Problem, ReadRange, Soundness, dump_segment};
+use sierradb::{DumpItem, ExpectedVersion, Problem, ReadRange, Soundness, dump_segment};
 use sierradb_io::sim::{CrashKind, CrashPoint};
 
 use super::world::{DIR, PARTITION, World, file, stream};

@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use sierradb::Feature;
 use sierradb::backup::{
     BackupError, BackupOptions, Location, Origin, Report, RestoreOptions, back_up_to, restore_from,
 };
-use sierradb::removal::Removal;
+use sierradb::internal::Feature;
+use sierradb::internal::removal::Removal;
 use sierradb_io::DiskOp;
 use sierradb_io::sim::{Fault, OpFault, SimConfig, Target};
 use tokio::sync::Notify;

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sierradb::removal::{Removal, Targets};
+use sierradb::internal::removal::{Removal, Targets};
+use sierradb::internal::{Engine, Feature};
 use sierradb::{
-    Database, DatabaseOptions, Direction, EventRecord, ExpectedVersion, Extension, Feature,
-    NewEvent, PartitionId, ReadRange, Search, Selector, StreamId, Transaction,
+    DatabaseOptions, Direction, EventRecord, ExpectedVersion, Extension, NewEvent, PartitionId,
+    ReadRange, Search, Selector, StreamId, Transaction,
 };
 use sierradb_io::sim::SimHost;
 use sierradb_io::{Io, Prng};
@@ -43,15 +44,15 @@ pub(super) struct Expected {
 pub(super) struct World {
     pub(super) host: SimHost,
     pub(super) io: Io,
-    pub(super) db: Database,
+    pub(super) db: Engine,
     pub(super) prng: Prng,
     /// The expected events, indexed by sequence.
     pub(super) events: Vec<Expected>,
 }
 
-async fn open(io: &Io) -> Database {
+async fn open(io: &Io) -> Engine {
     let options = DatabaseOptions { cache_block_bytes: 4096, ..no_reserve_options() };
-    Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap()
+    Engine::open_with(io.clone(), Path::new(DIR), options).await.unwrap()
 }
 
 impl World {
@@ -232,7 +233,7 @@ impl World {
         assert_eq!(batch.has_more, expected.len() > range.max_events, "{stream:?} {range:?}");
         assert_same(&batch.events, expected.into_iter().take(range.max_events));
         let mut cached: Vec<EventRecord> = Vec::new();
-        if let Some(sierradb::Immediate::Done(visited)) =
+        if let Some(sierradb::internal::Immediate::Done(visited)) =
             stream.map(|id| self.db.try_visit_stream(PARTITION, id, range, &mut cached))
         {
             assert!(

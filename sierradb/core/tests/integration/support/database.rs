@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use sierradb::{Database, DatabaseOptions, VerifyOptions, VerifyReport, verify};
+use sierradb::internal::Engine;
+use sierradb::{DatabaseOptions, VerifyOptions, VerifyReport, verify};
 use sierradb_io::Io;
 use sierradb_io::sim::SimHost;
 
@@ -24,9 +25,9 @@ pub(crate) fn no_reserve_options() -> DatabaseOptions {
     DatabaseOptions { min_free_bytes: 0, ..small_options() }
 }
 
-pub(crate) async fn boot_and_open(host: &SimHost, options: DatabaseOptions) -> (Io, Database) {
+pub(crate) async fn boot_and_open(host: &SimHost, options: DatabaseOptions) -> (Io, Engine) {
     let io = host.boot();
-    let db = Database::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
+    let db = Engine::open_with(io.clone(), Path::new(DIR), options).await.unwrap();
     (io, db)
 }
 

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use serde_json::{Value as Json, json};
-use sierradb::export::{Export, ExportedPart};
+use sierradb::internal::export::{Export, ExportedPart};
 
 use super::archive::{Archive, ArchiveError};
 

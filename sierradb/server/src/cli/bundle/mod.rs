@@ -7,7 +7,7 @@
 //! | `verify.json` | the output of `sierradb verify --json`, if the server is stopped |
 //! | `events.jsonl`, `ops.jsonl` | the debug rings |
 //! | `log.txt` | the end of the file given with `--log-file` |
-//! | `data/…` | parts of the data directory, see [`sierradb::export`] |
+//! | `data/…` | parts of the data directory, see [`sierradb::internal::export`] |
 //! | `bundle.json` | always last: the other members with their hashes, and a list of what could not be read |
 //!
 //! Invariants:

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
 use serde_json::{Value as Json, json};
-use sierradb::export::{Export, ExportDepth, ExportOptions, Filler};
+use sierradb::internal::export::{Export, ExportDepth, ExportOptions, Filler};
 use sierradb::{VerifyDepth, VerifyOptions, verify};
 use sierradb_io::{DiskError, Io, OpenOptions};
 use sierradb_net::RespError;

@@ -132,7 +132,6 @@ pub async fn run_backup(io: &Io, args: &BackupArgs) -> std::io::Result<u8> {
 ///
 /// # Errors
 /// If writing to the console fails.
-#[doc(hidden)]
 pub async fn run_backup_on(
     io: &Io,
     args: &BackupArgs,
@@ -217,7 +216,6 @@ pub async fn run_restore(io: &Io, args: &RestoreArgs) -> std::io::Result<u8> {
 ///
 /// # Errors
 /// If writing to the console fails.
-#[doc(hidden)]
 pub async fn run_restore_on(
     io: &Io,
     args: &RestoreArgs,

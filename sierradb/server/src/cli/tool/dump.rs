@@ -124,7 +124,6 @@ pub async fn run_dump_events(
 ///
 /// # Errors
 /// Fails if stderr cannot be written.
-#[doc(hidden)]
 pub async fn run_dump_events_on(
     io: &Io,
     server: &ServerArgs,

@@ -177,7 +177,6 @@ pub async fn run_import(io: &Io, args: &ImportArgs) -> std::io::Result<u8> {
 ///
 /// # Errors
 /// Fails if stderr cannot be written.
-#[doc(hidden)]
 pub async fn run_import_on(
     io: &Io,
     args: &ImportArgs,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sierradb_io::Io;
-use sierradb_net::{RespClient, RespError, split_address};
+use sierradb_net::{RespError, split_address};
 use sierradb_protocol::{Command, ErrorCode, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -35,7 +35,6 @@ pub async fn run_ping(io: &Io, args: &PingArgs) -> std::io::Result<u8> {
 ///
 /// # Errors
 /// If writing to the console fails.
-#[doc(hidden)]
 pub async fn run_ping_on(
     io: &Io,
     args: &PingArgs,

@@ -1,6 +1,6 @@
 //! Reads `INFO` fields for the `dump` and `import` subcommands, which must also work for a user who may not run `INFO`.
 
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::{Command, Value};
 

@@ -12,7 +12,6 @@ use sierradb_protocol::escape_controls;
 use crate::cli::output::{EXIT_FAILED, progress_bar, stderr, stdout};
 
 /// Receives everything that `backup`, `restore`, `dump`, `import`, `ping` and `cluster` print.
-#[doc(hidden)]
 pub trait ToolOutput: Sync {
     /// Returns the writer for results (stdout).
     fn stdout(&self) -> Box<dyn Write + '_>;

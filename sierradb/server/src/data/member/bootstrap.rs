@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_cluster::{JoinError, JoinInfo, Node, StoredMembership, random_id};
 use sierradb_io::{Io, NodeId, Shutdown, site};
 use sierradb_net::{Candidate, DirectoryState, ForeignDial, Links, ProbeError};
@@ -233,7 +233,7 @@ impl<'a> Bootstrapper<'a> {
     async fn is_single_server(&self) -> Result<bool, StartError> {
         Ok(!self.cluster.is_wanted
             && !self.known.is_some_and(|it| it.is_replacement)
-            && Database::sizes_of(self.io, &self.config.dir).await?.is_some())
+            && Engine::sizes_of(self.io, &self.config.dir).await?.is_some())
     }
 
     fn log_creation(&self) {
@@ -257,7 +257,7 @@ impl<'a> Bootstrapper<'a> {
         if self.known.is_some_and(|it| it.is_replacement || it.is_removed) {
             return Ok(DirectoryState::KnowsCluster);
         }
-        if Database::sizes_of(io, dir).await?.is_none() {
+        if Engine::sizes_of(io, dir).await?.is_none() {
             return Ok(DirectoryState::Empty);
         }
         match self.with_store(Node::require_empty(io, dir)).await.map_err(StartError::from) {

@@ -4,7 +4,7 @@
 //! its stored rule must match the setting. Otherwise the node uses its cluster's rule and ignores the setting.
 //! The setting is needed only at the first start.
 
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_cluster::Node;
 use sierradb_io::Io;
 use sierradb_protocol::KeyRule;
@@ -16,7 +16,7 @@ const STRICT_KEYS: &str = "append.strict_keys";
 
 /// Creates the data directory with the configured key rule. An existing directory keeps its stored rule.
 pub(crate) async fn create_data_dir(io: &Io, config: &Config) -> Result<(), StartError> {
-    Ok(Database::create_with_key_rule(io, &config.dir, config.database.clone(), config.key_rule)
+    Ok(Engine::create_with_key_rule(io, &config.dir, config.database.clone(), config.key_rule)
         .await?)
 }
 
@@ -24,7 +24,7 @@ pub(crate) async fn create_data_dir(io: &Io, config: &Config) -> Result<(), Star
 /// unset. Explicit counts and an explicit rule are compared with the database when it is opened.
 pub(crate) async fn adopt_stored_rule(io: &Io, config: &mut Config) -> Result<(), StartError> {
     // Opening the database reports an unreadable manifest.
-    let Ok(Some((stored, partitions))) = Database::stored_key_rule(io, &config.dir).await else {
+    let Ok(Some((stored, partitions))) = Engine::stored_key_rule(io, &config.dir).await else {
         return Ok(());
     };
     if stored != KeyRule::Single {
@@ -75,7 +75,7 @@ fn set_rule(config: &mut Config, rule: KeyRule) {
 }
 
 /// Fails if the database's stored key rule differs from `configured`.
-fn check(configured: KeyRule, database: &Database) -> Result<(), StartError> {
+fn check(configured: KeyRule, database: &Engine) -> Result<(), StartError> {
     let stored = database.key_rule();
     if configured == stored {
         return Ok(());
@@ -105,7 +105,7 @@ pub(super) async fn apply_to_node(
 /// Checks the key rule of a single-node database, and makes sure that its log records the rule.
 pub(crate) async fn check_and_record(
     configured: KeyRule,
-    database: &Database,
+    database: &Engine,
 ) -> Result<(), StartError> {
     check(configured, database)?;
     let Err(error) = database.record_key_rule().await else { return Ok(()) };

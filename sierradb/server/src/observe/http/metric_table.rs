@@ -8,7 +8,7 @@ use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::removal::RemovalStats;
+use sierradb::internal::removal::RemovalStats;
 use sierradb::{BucketStats, IndexStats, ScrubStats, Stats, StreamCacheStats};
 use sierradb_cluster::{BucketView, NodeState, NodeView};
 use sierradb_io::NodeId;
@@ -418,7 +418,6 @@ impl Display for Kind {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
 
     use super::*;
 
@@ -433,6 +432,6 @@ mod tests {
             takes_part: true,
         };
         let lags = replication_lags(&bucket);
-        assert_matches!(&lags[..], [(_, Value::Number(0)), (_, Value::Number(5))]);
+        assert!(matches!(&lags[..], [(_, Value::Number(0)), (_, Value::Number(5))]));
     }
 }

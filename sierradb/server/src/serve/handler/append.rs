@@ -1,7 +1,8 @@
 //! EAPPEND and EMAPPEND: fills in the defaults of each event, and queues the transaction.
 
 use bytes::Bytes;
-use sierradb::{Arrival, DefaultKey, EventDraft, IdOrigin, InvalidTransaction, Transaction};
+use sierradb::internal::{Arrival, DefaultKey, EventDraft, IdOrigin};
+use sierradb::{InvalidTransaction, Transaction};
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
 use uuid::Uuid;

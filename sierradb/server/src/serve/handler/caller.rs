@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sierradb::Arrival;
+use sierradb::internal::Arrival;
 use sierradb_io::Mono;
 
 use crate::base::clients::Client;

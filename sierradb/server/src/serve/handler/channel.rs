@@ -1,7 +1,7 @@
 //! SUBSCRIBE, PSUBSCRIBE, UNSUBSCRIBE, PUNSUBSCRIBE and PUBSUB.
 
 use bytes::Bytes;
-use sierradb::Sources;
+use sierradb::internal::Sources;
 use sierradb_io::Io;
 use sierradb_protocol::command::{Channel, FollowFrom, Pattern, PubSub, StreamSource, Topic};
 use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, StreamId, Value};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb::Feature;
 use sierradb::backup::{BackupError, Cut, Frames, LogPlace};
+use sierradb::internal::Feature;
 use sierradb_cluster::EnableError;
 use sierradb_net::Dialect;
 use sierradb_protocol::command::EBackup;

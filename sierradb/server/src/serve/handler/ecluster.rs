@@ -4,7 +4,8 @@ mod warnings;
 
 use std::collections::BTreeMap;
 
-use sierradb::{DamagedPlace, Database};
+use sierradb::DamagedPlace;
+use sierradb::internal::Engine;
 use sierradb_cluster::{
     AnonymousAccess, AuthSummary, BucketView, MoveProgress, Node, NodeName, NodeState, NodeView,
     TableError, Zone,
@@ -193,7 +194,7 @@ fn describe_bucket(
     ])
 }
 
-fn scrub_status(database: &Database) -> Value {
+fn scrub_status(database: &Engine) -> Value {
     let stats = database.scrub_stats();
     let place = |(bucket, place): (u16, DamagedPlace)| {
         map([

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sierradb::internal::Subject;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
-use sierradb::{EventRecord, ReadError, ReadRange, Subject};
+use sierradb::{EventRecord, ReadError, ReadRange};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::EWritten;
 use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written, write_positioned};

@@ -10,7 +10,8 @@
 
 use std::sync::Arc;
 
-use sierradb::{EventRef, EventVisitor, ReadError, ReadRange, Subject, Visited};
+use sierradb::internal::Subject;
+use sierradb::{EventRef, EventVisitor, ReadError, ReadRange, Visited};
 use sierradb_protocol::command::{EPSeek, ESeek};
 use sierradb_protocol::{PartitionId, Refusal, Value};
 

@@ -1,7 +1,8 @@
 //! ESINFO and MEMORY USAGE, which read only a few events of a stream.
 
 use bytes::Bytes;
-use sierradb::{Direction, EventRecord, EventRef, EventVisitor, ReadError, ReadRange, Subject};
+use sierradb::internal::Subject;
+use sierradb::{Direction, EventRecord, EventRef, EventVisitor, ReadError, ReadRange};
 use sierradb_protocol::command::{ESInfo, MEMORY_SAMPLES};
 use sierradb_protocol::reply::StreamInfo;
 use sierradb_protocol::{PartitionId, StreamId, Value};

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
-use sierradb::{EventRecord, ReadError, ReadRange, Subject};
+use sierradb::internal::Subject;
+use sierradb::{EventRecord, ReadError, ReadRange};
 use sierradb_io::mutant;
 use sierradb_protocol::command::EWrite;
 use sierradb_protocol::{

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb::{Transaction, encode_tags};
+use sierradb::Transaction;
+use sierradb::internal::encode_tags;
 use sierradb_io::mutant;
 use sierradb_protocol::command::{EWrite, WriteEvent};
 use sierradb_protocol::{Condition, Key, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};

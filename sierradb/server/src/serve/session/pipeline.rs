@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use sierradb::Arrival;
+use sierradb::internal::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant};
 use sierradb_net::{OutputBuffer, ProtocolError};
 use sierradb_protocol::command::{

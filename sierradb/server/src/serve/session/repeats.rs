@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use foldhash::quality::FixedState;
-use sierradb::{EventRecord, ReadError, ReadRange, Subject};
+use sierradb::internal::Subject;
+use sierradb::{EventRecord, ReadError, ReadRange};
 use sierradb_io::{Fut, Mono, site};
 use sierradb_protocol::command::Command;
 use sierradb_protocol::{PartitionId, Refusal, StreamId};

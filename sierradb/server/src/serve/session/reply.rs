@@ -1,7 +1,8 @@
 //! The `Reply` type, which stores a request's result until all earlier replies are written and it can be encoded.
 
 use bytes::{Bytes, BytesMut};
-use sierradb::{AppendResult, EventRecord, Sources};
+use sierradb::internal::Sources;
+use sierradb::{AppendResult, EventRecord};
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::{CommandQuery, Spec};
 use sierradb_protocol::reply::{

@@ -12,7 +12,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use sierradb::{ReadError, Source, Sources, Subject};
+use sierradb::ReadError;
+use sierradb::internal::{Source, Sources, Subject};
 use uuid::Uuid;
 
 use crate::base::clients::Client;

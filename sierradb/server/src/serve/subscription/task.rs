@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::Either;
-use sierradb::{ReadError, Source, Sources};
+use sierradb::ReadError;
+use sierradb::internal::{Source, Sources};
 use sierradb_cluster::limits::LEADER_WAIT;
 use sierradb_io::{mutant, site};
 use sierradb_net::{Encoder, PushClosed};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search, Subject};
+use sierradb::internal::Subject;
+use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search};
 use sierradb_io::Mono;
 use sierradb_protocol::{Delivery, PartitionId, Refusal};
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_io::{Fut, Mono, TaskName, site};
 use sierradb_protocol::GroupName;
 

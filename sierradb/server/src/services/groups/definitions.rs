@@ -25,8 +25,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::note::NoteStream;
-use sierradb::{EventRecord, Feature, ReadRange, Search};
+use sierradb::internal::Feature;
+use sierradb::internal::note::NoteStream;
+use sierradb::{EventRecord, ReadRange, Search};
 use sierradb_protocol::command::{Command, EGroup, GroupCreate, GroupRead, GroupStart};
 use sierradb_protocol::{GroupName, PartitionId, Position, Refusal};
 use tokio::sync::Notify;

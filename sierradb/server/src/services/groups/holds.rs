@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use sierradb::{Direction, EventRef, EventVisitor, Feature, ReadRange};
+use sierradb::internal::Feature;
+use sierradb::{Direction, EventRef, EventVisitor, ReadRange};
 use sierradb_net::Dialect;
 use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector, StreamId};
 use uuid::Uuid;

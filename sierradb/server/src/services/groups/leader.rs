@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use sierradb::backup::Fork;
-use sierradb::note::{self, NoteStream};
+use sierradb::internal::note::{self, NoteStream};
 use sierradb::{Direction, ExpectedVersion, ReadRange};
 use sierradb_io::{Io, Mono, site};
 use sierradb_protocol::{PartitionId, Refusal};

@@ -1,8 +1,9 @@
 //! Creates, updates, moves and deletes consumer groups by appending notes to their definitions.
 
 use bytes::Bytes;
-use sierradb::note::{self, NoteStream};
-use sierradb::{AppendError, Arrival, ExpectedVersion, Feature};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Arrival, Feature};
+use sierradb::{AppendError, ExpectedVersion};
 use sierradb_protocol::command::{GroupCreate, GroupSeek, GroupUpdate};
 use sierradb_protocol::{GroupName, Refusal};
 

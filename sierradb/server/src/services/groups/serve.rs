@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sierradb::{EventRecord, ReadRange, Subject};
+use sierradb::internal::Subject;
+use sierradb::{EventRecord, ReadRange};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::{EGroup, RetryStream};
 use sierradb_protocol::{PartitionId, Refusal};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, join3};
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_io::{Mono, TaskName};
 
 use super::leader::Leader;

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sierradb::Arrival;
+use sierradb::internal::Arrival;
 use sierradb_io::Mono;
 
 use super::RemovalService;

@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all, try_join_all};
-use sierradb::Feature;
-use sierradb::removal::Outline;
+use sierradb::internal::Feature;
+use sierradb::internal::removal::Outline;
 use sierradb_protocol::command::{EErase, EraseTarget};
 use sierradb_protocol::reply::Erased;
 use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::removal::FrameOutline;
+use sierradb::internal::removal::FrameOutline;
 use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_io::{mutant, site};
 use sierradb_protocol::{PartitionId, Selector};

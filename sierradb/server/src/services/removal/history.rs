@@ -3,9 +3,10 @@
 //! It reads the whole stream `removals`, so its time grows with the number of trims too.
 
 use futures_util::future::try_join_all;
-use sierradb::note::NoteStream;
-use sierradb::removal::{Removal, Targets};
-use sierradb::{EventRecord, Feature, ReadError, ReadRange, Subject};
+use sierradb::internal::note::NoteStream;
+use sierradb::internal::removal::{Removal, Targets};
+use sierradb::internal::{Feature, Subject};
+use sierradb::{EventRecord, ReadError, ReadRange};
 use sierradb_protocol::command::ErasureCursor;
 use sierradb_protocol::limits::ERASE_IDS_MAX;
 use sierradb_protocol::reply::{Erasure, ErasurePage};

@@ -6,11 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use sierradb::note::{self, NoteStream};
-use sierradb::removal::{Outline, Removal, RemovalStatus, Targets};
-use sierradb::{
-    AppendError, Arrival, Database, ExpectedVersion, ReadError, ReadRange, Transaction,
-};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::removal::{Outline, Removal, RemovalStatus, Targets};
+use sierradb::internal::{Arrival, Engine};
+use sierradb::{AppendError, ExpectedVersion, ReadError, ReadRange, Transaction};
 use sierradb_io::{Io, site};
 use sierradb_protocol::{PartitionId, StreamId};
 
@@ -132,7 +131,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Returns this node's local database, whose reads are never forwarded to other nodes.
-    pub(super) fn database(self) -> &'a Database {
+    pub(super) fn database(self) -> &'a Engine {
         self.service.database.local()
     }
 

@@ -13,10 +13,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use sierradb::id::uuid_v7_with_partition_hash_in;
-use sierradb::removal::NOTICE_NAME;
-use sierradb::{
-    AppendError, Arrival, EventDraft, ExpectedVersion, IdOrigin, ReadRange, Search, Transaction,
-};
+use sierradb::internal::removal::NOTICE_NAME;
+use sierradb::internal::{Arrival, EventDraft, IdOrigin};
+use sierradb::{AppendError, ExpectedVersion, ReadRange, Search, Transaction};
 use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, id};
 use uuid::Uuid;
 

@@ -11,8 +11,9 @@ use std::collections::BTreeSet;
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use sierradb::note::{self, NoteStream};
-use sierradb::{AppendError, Arrival, Direction, ExpectedVersion, Feature, ReadRange};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Arrival, Feature};
+use sierradb::{AppendError, Direction, ExpectedVersion, ReadRange};
 use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::ListedRule;
 use sierradb_protocol::{Filter, PartitionId, Quoted, Refusal};

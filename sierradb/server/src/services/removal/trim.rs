@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sierradb::removal::Outline;
-use sierradb::{Direction, EventRef, EventVisitor, Feature, ReadError, ReadRange};
+use sierradb::internal::Feature;
+use sierradb::internal::removal::Outline;
+use sierradb::{Direction, EventRef, EventVisitor, ReadError, ReadRange};
 use sierradb_protocol::command::{ETrim, TrimAction};
 use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::{ErrorCode, PartitionId, Refusal};

@@ -6,7 +6,7 @@
 //! be determined.
 
 use bytes::Bytes;
-use sierradb::removal::FrameOutline;
+use sierradb::internal::removal::FrameOutline;
 use sierradb::{Direction, EventRecord, ReadError, ReadRange};
 use sierradb_protocol::{PartitionId, StreamId};
 

@@ -22,8 +22,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use bytes::Bytes;
-use sierradb::note::{self, NoteStream};
-use sierradb::{Arrival, Direction, EventRecord, Feature, ReadRange};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Arrival, Feature};
+use sierradb::{Direction, EventRecord, ReadRange};
 use sierradb_cluster::{AnonymousAccess, PeerAuth};
 use sierradb_protocol::{DEFAULT_USER, Refusal};
 

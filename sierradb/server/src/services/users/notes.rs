@@ -24,8 +24,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use sierradb::note::{self, NoteStream};
-use sierradb::{AppendError, Arrival, Direction, EventRecord, ExpectedVersion, ReadRange};
+use sierradb::internal::Arrival;
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::{AppendError, Direction, EventRecord, ExpectedVersion, ReadRange};
 use sierradb_io::{Io, mutant};
 use sierradb_protocol::Refusal;
 

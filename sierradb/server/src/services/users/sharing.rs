@@ -26,7 +26,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use sierradb::backup::Fork;
-use sierradb::{AppendError, ExpectedVersion, Feature};
+use sierradb::internal::Feature;
+use sierradb::{AppendError, ExpectedVersion};
 use sierradb_cluster::{PeerAuth, UsersVersion};
 use sierradb_protocol::Refusal;
 use tokio::sync::{Mutex, MutexGuard};

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use sierradb::Database;
+use sierradb::internal::Engine;
 use sierradb_io::Io;
 use sierradb_protocol::DEFAULT_USER;
 
@@ -45,7 +45,7 @@ pub(super) struct UserSources {
     /// Whether clients on other machines need a certificate.
     pub(super) wants_certificates: bool,
     /// The database, once it is open. It keeps the directory locked while a write outlives a cancelled startup.
-    pub(super) database: Mutex<Option<Database>>,
+    pub(super) database: Mutex<Option<Engine>>,
 }
 
 /// An operation on the users file.

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::join;
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_cluster::{JoinError, Node, PeerAuth, UsersVersion};
 use sierradb_io::{Io, NodeId, TaskName};
 

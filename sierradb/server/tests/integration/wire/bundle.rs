@@ -6,8 +6,9 @@ use std::path::Path;
 
 use clap::Parser;
 use serde_json::Value as Json;
-use sierradb::note::{self, NoteStream};
-use sierradb::{Database, DatabaseOptions, ExpectedVersion, Feature};
+use sierradb::internal::note::{self, NoteStream};
+use sierradb::internal::{Engine, Feature};
+use sierradb::{DatabaseOptions, ExpectedVersion};
 use sierradb_io::{Io, os};
 use sierradb_server::bundle::run_debug_bundle;
 use sierradb_server::flags::{Command, Flags};
@@ -171,8 +172,9 @@ fn debug_bundle_omits_password_hashes_but_remains_a_usable_data_directory() {
     server.stop();
     assert!(!bundle(&server, "").1.contains_key("data/users.acl"));
     let (io, dir, line) = (Io::os(), server.dir(), format!("user alice on {HASH}\n"));
-    let options = os::wait(Database::sizes_of(&io, &dir)).unwrap().unwrap();
-    let database = DatabaseOptions { min_free_bytes: 0, ..options }.open(&dir).unwrap();
+    let options = os::wait(Engine::sizes_of(&io, &dir)).unwrap().unwrap();
+    let options = DatabaseOptions { min_free_bytes: 0, ..options };
+    let database = os::wait(Engine::open_with(io.clone(), &dir, options)).unwrap();
     os::wait(database.require_features(Feature::Users.into())).unwrap();
     let content = ("changed", line.clone().into());
     let note = note::new(&io, (0, NoteStream::Users), content, ExpectedVersion::Any);

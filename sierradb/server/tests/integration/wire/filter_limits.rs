@@ -1,7 +1,8 @@
 //! Tests the limits on the total memory used by the filters of groups, subscriptions and reads.
 
-use sierradb::note::{self, NoteStream};
-use sierradb::{Database, ExpectedVersion};
+use sierradb::ExpectedVersion;
+use sierradb::internal::Engine;
+use sierradb::internal::note::{self, NoteStream};
 use sierradb_io::{Io, os};
 use sierradb_protocol::Value;
 
@@ -37,9 +38,9 @@ fn filter_memory_limit_refuses_new_groups_but_existing_groups_still_load() {
     // Write a group that exceeds the filter memory limit directly to the log, as release 0.6.0 allowed.
     server.restart_after(|dir| {
         let io = Io::os();
-        let options = os::wait(Database::sizes_of(&io, dir)).unwrap().unwrap();
+        let options = os::wait(Engine::sizes_of(&io, dir)).unwrap().unwrap();
         let options = sierradb::DatabaseOptions { min_free_bytes: 0, ..options };
-        let database = os::wait(Database::open_with(io.clone(), dir, options)).unwrap();
+        let database = os::wait(Engine::open_with(io.clone(), dir, options)).unwrap();
         let request = create("old");
         let created = serde_json::json!({
             "request": Vec::from_iter(request.split(' ')),

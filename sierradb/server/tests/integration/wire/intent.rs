@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
-use sierradb::note::{self, NoteStream};
-use sierradb::{Database, ExpectedVersion};
+use sierradb::ExpectedVersion;
+use sierradb::internal::Engine;
+use sierradb::internal::note::{self, NoteStream};
 use sierradb_io::{Io, os};
 use sierradb_protocol::Value;
 
@@ -129,9 +130,9 @@ fn a_stored_group_with_a_wildcard_opens_and_can_be_repaired() {
     let create = "EGROUP CREATE old FROM 0 PREFIX order-* SINCE 1700000000";
     server.restart_after(|dir| {
         let io = Io::os();
-        let options = os::wait(Database::sizes_of(&io, dir)).unwrap().unwrap();
+        let options = os::wait(Engine::sizes_of(&io, dir)).unwrap().unwrap();
         let options = sierradb::DatabaseOptions { min_free_bytes: 0, ..options };
-        let database = os::wait(Database::open_with(io.clone(), dir, options)).unwrap();
+        let database = os::wait(Engine::open_with(io.clone(), dir, options)).unwrap();
         let created = serde_json::json!({
             "request": Vec::from_iter(create.split(' ')),
             "starts": vec![0; 32],

@@ -6,9 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::{
-    Database, ExpectedVersion, NewEvent, PartitionId, ReadRange, StreamId, Transaction,
-};
+use sierradb::internal::Engine;
+use sierradb::{ExpectedVersion, NewEvent, PartitionId, ReadRange, StreamId, Transaction};
 use sierradb_cluster::{BootstrapMode, JoinError, Node, NodeOptions, StartError};
 use sierradb_io::NodeId;
 use sierradb_io::sim::SimHost;
@@ -255,7 +254,7 @@ impl MembershipRun {
     /// Stores events in a standalone database before it becomes a cluster node.
     async fn serve_standalone(&self, env: &NodeEnv) -> Result<(), StartError> {
         let options = self.scenario.sizes.database_options();
-        let database = Database::open_with(env.io.clone(), Path::new(DIR), options).await?;
+        let database = Engine::open_with(env.io.clone(), Path::new(DIR), options).await?;
         let append = async |number: u64| {
             let event_id = Uuid::from_u64_pair(0xa1 << 32, number);
             let key = Uuid::from_u64_pair(number, number << 46);

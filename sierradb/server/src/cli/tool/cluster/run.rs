@@ -28,7 +28,6 @@ pub async fn run_cluster(io: &Io, args: &ClusterArgs) -> std::io::Result<u8> {
 ///
 /// # Errors
 /// If writing to the console fails.
-#[doc(hidden)]
 pub async fn run_cluster_on(
     io: &Io,
     args: &ClusterArgs,

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_protocol::reply::{Event, StreamInfo};
 use uuid::Uuid;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use sierradb::Feature;
-use sierradb::removal::NOTICE_NAME;
+use sierradb::internal::Feature;
+use sierradb::internal::removal::NOTICE_NAME;
 use sierradb_io::{mutant, site};
 use sierradb_net::RespError;
 use sierradb_protocol::command::{AllStart, Command, EAll};

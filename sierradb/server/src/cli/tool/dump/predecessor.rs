@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use sierradb::removal::NOTICE_NAME;
+use sierradb::internal::removal::NOTICE_NAME;
 use sierradb_net::RespError;
 use sierradb_protocol::Position;
 use sierradb_protocol::command::AllStart;

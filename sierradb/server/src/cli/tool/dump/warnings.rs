@@ -1,6 +1,6 @@
 //! The warnings of `dump`: about filters that are probably mistakes, and about what it cannot show.
 
-use sierradb::Feature;
+use sierradb::internal::Feature;
 use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{Acl, EGroup, ERetain};
 use sierradb_protocol::{Command, Syntax, quote_word};

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use sierradb::removal::NOTICE_NAME;
+use sierradb::internal::removal::NOTICE_NAME;
 use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::id::{event_id_of_write, parse_uuid};
 use sierradb_protocol::{EventName, KeyRule, StreamId, check_tags};

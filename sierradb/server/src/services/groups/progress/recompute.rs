@@ -1,7 +1,7 @@
 //! Checks in simulation that the next leader would load the progress that this leader has in memory.
 
-use sierradb::LoggedEvent;
-use sierradb::note::NoteStream;
+use sierradb::internal::LoggedEvent;
+use sierradb::internal::note::NoteStream;
 use sierradb_io::{Probe, Site};
 
 use super::{PendingSave, Progress, ProgressNote, Replay, SavedItem, decode_base_version};

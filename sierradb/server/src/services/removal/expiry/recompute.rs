@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sierradb::LoggedEvent;
-use sierradb::note::NoteStream;
-use sierradb::removal::{Removal, Targets};
+use sierradb::internal::LoggedEvent;
+use sierradb::internal::note::NoteStream;
+use sierradb::internal::removal::{Removal, Targets};
 use sierradb_io::{Probe, site};
 
 use super::{Leader, Rule, RuleCursor, RuleCursors};

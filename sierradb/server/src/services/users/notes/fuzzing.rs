@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use sierradb::{Database, DatabaseOptions, ExpectedVersion, Feature};
+use sierradb::internal::{Engine, Feature};
+use sierradb::{DatabaseOptions, ExpectedVersion};
 use sierradb_io::Io;
 
 use super::{AclLines, CHANGED, PART, REPLACED, Snapshot, StoredUsers, UserNotes};
@@ -46,7 +47,7 @@ pub(super) async fn open_store(io: &Io, dir: &Path) -> Store {
         ..DatabaseOptions::default()
     };
     let store = Store::from(
-        Database::open_with(io.clone(), dir, options).await.expect("no disk faults are injected"),
+        Engine::open_with(io.clone(), dir, options).await.expect("no disk faults are injected"),
     );
     store.enable_feature(Feature::Users).await.expect("no disk faults are injected");
     store
