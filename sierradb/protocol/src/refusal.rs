@@ -255,7 +255,6 @@ pub enum Refusal {
         "a later append to partition {partition} overtook this one: nothing was written; retry"
     )]
     Outrun { partition: PartitionId },
-    // This message must not change: `sierradb backup`, from 0.5.0 on, recognises the error by its exact text.
     #[error(
         "the logs did not stand still for a moment: add NOPAUSE, or use the sierradb backup of this release"
     )]

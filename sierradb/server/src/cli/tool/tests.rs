@@ -15,7 +15,7 @@ use crate::cli::output::EXIT_FAILED;
 use crate::cli::tool::stdio::Stdio;
 use crate::cli::tool::{run_backup_on, run_bench, run_import};
 
-const HELLO: &[u8] = b"%7\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.8.0\r\n$5\r\nproto\r\n:3\r\n\
+pub(super) const HELLO: &[u8] = b"%7\r\n$6\r\nserver\r\n$8\r\nsierradb\r\n$7\r\nversion\r\n$5\r\n0.8.0\r\n$5\r\nproto\r\n:3\r\n\
     $2\r\nid\r\n:1\r\n$7\r\npeer_id\r\n$1\r\np\r\n$14\r\nnum_partitions\r\n:32\r\n\
     $11\r\ndatabase_id\r\n$36\r\n17c974b9-da4e-49d9-84c3-ba537f911e12\r\n";
 

@@ -106,7 +106,9 @@ impl<'a> RemoteSource<'a> {
         let cut = |no_pause| Command::EBackup(EBackup::Moment { no_pause });
         let reply = match self.request(&cut(true)).await {
             // A database with a failed or full disk may be unable to close a time, and needs its backup most.
-            Err(RespError::Refused { .. }) if !self.is_following => self.request(&cut(false)).await,
+            Err(cause @ RespError::Refused { .. }) if !self.is_following => {
+                self.request(&cut(false)).await.map_err(|_| cause)
+            }
             reply => reply,
         };
         reply.map_err(to_backup_error)
@@ -117,7 +119,7 @@ impl<'a> RemoteSource<'a> {
     async fn request(&mut self, question: &Command) -> Result<Value, RespError> {
         let (io, count, began) = (self.io, self.servers.len(), self.io.clock().now());
         let mut timeout = if count > 1 { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
-        let (mut failures, mut refusals) = (0, 0);
+        let (mut failures, mut refusals, mut last_refusal) = (0, 0, None);
         loop {
             let left = REPLY_TIMEOUT.saturating_sub(io.clock().now().since(began));
             let limit = if self.is_following { timeout } else { timeout.min(left) };
@@ -143,7 +145,11 @@ impl<'a> RemoteSource<'a> {
             if refusals == count
                 || (!self.is_following && now.since(began) + pause >= REPLY_TIMEOUT)
             {
-                return Err(error);
+                // The last attempt has little time, so its timeout says less than an earlier refusal.
+                return Err(last_refusal.filter(|_| error.is_timeout()).unwrap_or(error));
+            }
+            if let RespError::Refused { .. } = error {
+                last_refusal = Some(error.clone());
             }
             if self.warned_at.is_none_or(|it| now.since(it) >= WARNING_INTERVAL) {
                 self.warned_at = Some(now);
@@ -290,4 +296,70 @@ fn unexpected_reply() -> BackupError {
 
 fn to_backup_error(error: RespError) -> BackupError {
     BackupError::Origin(error.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use sierradb_io::sim::run;
+    use sierradb_io::{Stream, TaskName};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::cli::tool::tests::HELLO;
+
+    /// Answers like a cluster with full disks: it refuses `NOPAUSE` after 8 s, and gives `plain` to a plain request.
+    async fn answer(io: &Io, mut stream: Box<dyn Stream>, plain: &[u8]) -> std::io::Result<()> {
+        let mut request = BytesMut::new();
+        while stream.read_buf(&mut request).await? > 0 {
+            let reply: &[u8] = match &request[..] {
+                [.., b'3', b'\r', b'\n'] => HELLO,
+                it if it.ends_with(b"MOMENT\r\n") => plain,
+                it if it.ends_with(b"NOPAUSE\r\n") => {
+                    io.sleep(Duration::from_secs(8)).await;
+                    b"-CLUSTERDOWN no closed time\r\n"
+                }
+                _ => continue,
+            };
+            request.clear();
+            stream.write_all(reply).await?;
+        }
+        Ok(())
+    }
+
+    async fn cut_of_full_cluster(
+        io: &Io,
+        nodes: usize,
+        plain: &'static [u8],
+    ) -> Result<Value, BackupError> {
+        let listener = io.net().bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let addresses = vec![listener.local_addr().to_string(); nodes].join(",");
+        let (name, world) = (TaskName { role: "full", key: 0 }, io.clone());
+        let serve = async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let io = world.clone();
+                let serve = async move { answer(&io, stream, plain).await.unwrap_or_default() };
+                world.spawner().spawn(name, Box::pin(serve));
+            }
+        };
+        io.spawner().spawn(name, Box::pin(serve));
+        let server = ServerArgs { server: Some(addresses), ..ServerArgs::default() };
+        RemoteSource::connect(io, &server, &|_| ()).await?.request_cut().await
+    }
+
+    #[test]
+    fn a_cluster_that_cannot_close_a_time_is_asked_for_a_plain_cut() {
+        for nodes in 1..=3 {
+            run(1, |host| async move {
+                let io = &host.boot();
+                assert_eq!(
+                    cut_of_full_cluster(io, nodes, b":7\r\n").await.unwrap(),
+                    Value::Integer(7)
+                );
+                let error =
+                    cut_of_full_cluster(io, nodes, b"-TRYAGAIN busy\r\n").await.unwrap_err();
+                assert!(error.to_string().contains("no closed time"), "{error}");
+            });
+        }
+    }
 }
