@@ -450,7 +450,6 @@ async fn lock_and_recover(
         block_bytes: options.cache_block_bytes,
     }));
     let (held, members) = buckets_to_open(&io, &dir, settings.bucket_count, holding).await?;
-    feed.set_salting(members.is_none());
     let ends = LogEnds::load(&io, &dir, &held).await?;
     let is_sole = |members: &Members, id| members.voters.get(&id).is_some_and(|it| it.len() <= 1);
     let is_alone = |id: &u16| members.as_ref().is_none_or(|members| is_sole(members, *id));

@@ -22,7 +22,6 @@ mod checker;
 mod compare;
 mod connection;
 pub mod data;
-mod legacy_format;
 pub mod load;
 mod plan;
 pub mod record;

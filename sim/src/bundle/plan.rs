@@ -126,7 +126,6 @@ fn skip_reason(op: &RecordedRequest, command: Option<&Command>) -> Option<&'stat
             "invalid or not permitted"
         }
         (Some(OmitReason::Long), ..) => "too long to be recorded",
-        (Some(OmitReason::Old), ..) => "that release did not record all arguments",
         (Some(OmitReason::Other), ..) => "the arguments were not recorded",
         (_, "unanswered", _) => "the connection closed before the reply",
         (_, "TRYAGAIN" | "CLUSTERDOWN" | "TIMEOUT" | "MISCONF" | "READERR" | "WRITEERR", _) => {

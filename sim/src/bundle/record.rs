@@ -7,7 +7,6 @@ use serde_json::Value as Json;
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use sierradb_protocol::{Delivery, PartitionId};
 
-use super::legacy_format;
 use super::load::Bundle;
 
 /// A request, from `ops.jsonl`.
@@ -84,8 +83,6 @@ pub enum OmitReason {
     Rejected,
     /// They exceed the size limit.
     Long,
-    /// The line is from 0.6.0 or earlier.
-    Old,
     /// Any other reason.
     #[serde(other)]
     Other,
@@ -170,11 +167,10 @@ impl Recording {
         let notes = notes.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let mut record = Self { notes, ..Self::default() };
         for line in ops.lines() {
-            let mut line: Json = serde_json::from_str(line).unwrap_or_default();
+            let line: Json = serde_json::from_str(line).unwrap_or_default();
             if let Some(count) = line.get("dropped").and_then(Json::as_u64) {
                 record.dropped = record.dropped.saturating_add(count);
             } else if line.get("format").is_none() {
-                legacy_format::upgrade_line(&mut line);
                 match RecordedRequest::deserialize(line) {
                     Ok(op) if op.end_us() / 1_000 <= TIMESTAMP_MAX_MS => record.ops.push(op),
                     Ok(_) | Err(_) => record.unreadable += 1,

@@ -363,15 +363,12 @@ mod tests {
 
     #[test]
     fn recorded_history_converts_to_timed_requests_and_a_scheduled_crash() {
-        let event = |expected: serde_json::Value| json!([{ "stream": "s", "name": "E", "expected": expected }]);
+        let args = |expected: &str| json!(["s", "E", "EXPECTED_VERSION", expected]);
         let ops = vec![
-            op(1_000_000, json!({ "events": event(json!(41)), "versions": [42], "sequence": 9 })),
-            op(
-                1_000_500,
-                json!({ "events": event(json!("any")), "versions": [43], "sequence": 10 }),
-            ),
-            op(1_500_000, json!({ "events": event(json!(41)), "outcome": "WRONGVER" })),
-            op(1_600_000, json!({ "cmd": "EPSEQ" })),
+            op(1_000_000, json!({ "args": args("41"), "versions": [42], "sequence": 9 })),
+            op(1_000_500, json!({ "args": args("any"), "versions": [43], "sequence": 10 })),
+            op(1_500_000, json!({ "args": args("41"), "outcome": "WRONGVER" })),
+            op(1_600_000, json!({ "cmd": "EPSEQ", "args": ["7"] })),
             op(1_700_000, json!({ "cmd": null, "outcome": "ERR" })),
         ];
         let note = |t_us: u64, event: &str| {

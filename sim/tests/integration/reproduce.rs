@@ -288,13 +288,3 @@ fn secrets_are_never_recorded_and_what_is_left_out_is_reported() {
         1
     );
 }
-
-#[test]
-fn a_request_log_of_0_6_0_is_replayed_as_far_as_it_has_the_arguments() {
-    let bundle = bundle(Redaction::Payloads, "PING", async |_| ());
-    let report =
-        replayed(&bundle, &Recording::parse(include_str!("reproduce/ops-0.6.0.jsonl"), ""));
-    let skipped: Vec<_> = report.skipped.values().flat_map(|it| it.keys()).collect();
-    assert_eq!(skipped, ["EALL", "EAPPEND", "EWRITE", "MULTI"]);
-    assert_eq!(report.replayed_count(), 9);
-}

@@ -16,7 +16,7 @@ pub struct EventTypes {
     /// The type at the end of the upgrades of each old name.
     upgraded: BTreeMap<String, String>,
     families: Families,
-    /// The families without `#[serde(alias)]`, which 0.7.0 did not add to the filter of a group.
+    /// The families without `#[serde(alias)]`, which the filter of an existing group may lack.
     pub(super) upgrade_families: Families,
 }
 

@@ -221,7 +221,7 @@ impl Decision {
 
     /// Returns true if the decision has forbidden one of its own events.
     ///
-    /// In 0.7.0, a decision could append a claim and then require that none exists. That order only causes a warning.
+    /// A decision may append a claim and end by requiring that none exists, which only causes a warning.
     fn forbids_own_event(&self, scope: &KeyedSession) -> bool {
         let matches_twice = |it| self.events.iter().filter(|event| event.matches(it)).count() > 1;
         if self.repeated.iter().any(matches_twice) {

@@ -120,7 +120,6 @@ impl Node {
             reads.clone(),
         );
 
-        cx.database.set_salting(true);
         logs.into_iter().for_each(|log| host.start_replica(log));
         for bucket in buckets {
             let poll = reads.clone().poll_when_needed(bucket);

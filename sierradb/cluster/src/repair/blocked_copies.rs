@@ -1,6 +1,6 @@
 //! Tells all nodes when a bucket cannot be copied because its leader cannot read a part of the log.
 //!
-//! This uses a separate message, because earlier releases could not decode a new move stage in a
+//! This uses a separate message, because the previous release could not decode a new move stage in a
 //! [report](crate::message::report).
 
 use super::Repairer;

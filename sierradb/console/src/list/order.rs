@@ -77,8 +77,8 @@ async fn read_ordered(source: &ListSource, mut cursor: Cursor, count: usize) -> 
     }
 }
 
-/// Returns true if `EALL … ORDERED` can be sent without side effects. Its first use in a cluster enables a feature that
-/// prevents downgrades, which merely viewing a page must not do.
+/// Returns true if `EALL … ORDERED` can be sent without side effects. In a cluster that lacks the flag `order`, it
+/// would try to enable that, which merely viewing a page must not do.
 async fn may_read_ordered(server: &ServerConnection) -> Result<bool> {
     if server.prefixes.is_some() {
         return Ok(false);

@@ -31,7 +31,7 @@ pub(crate) struct Feed {
     /// Notified when a feature is enabled, and when an internal log record that might erase or trim events is
     /// committed.
     pub(crate) noted: Notify,
-    is_salting: AtomicBool,
+    omits_salts: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -74,14 +74,13 @@ impl Feed {
         }
     }
 
-    /// Returns whether new transactions are stored with a random salt. Enabling `Feature::Notes` also turns salting on,
-    /// because every release that supports that feature also supports salts.
+    /// Returns whether new transactions are stored with a random salt.
     pub(crate) fn is_salting(&self) -> bool {
-        self.is_salting.load(Ordering::Relaxed) || self.features().contains(Feature::Notes)
+        !self.omits_salts.load(Ordering::Relaxed) || self.features().contains(Feature::Notes)
     }
 
     pub(crate) fn set_salting(&self, is_on: bool) {
-        self.is_salting.store(is_on, Ordering::Relaxed);
+        self.omits_salts.store(!is_on, Ordering::Relaxed);
     }
 
     /// Returns this node's watermark for `partition`, or 0 if the partition does not exist.

@@ -173,9 +173,6 @@ pub const MAX_MANIFEST_BYTES: usize = 64 << 10;
 /// The maximum number of bytes read from one of a data directory's small bookkeeping files.
 pub(crate) const MAX_SMALL_FILE_BYTES: usize = 256 << 10;
 
-/// Unused. The size of the stream head cache is limited in bytes instead; see [`DEFAULT_HEAD_BYTES`].
-pub const HEAD_CACHE_ENTRIES: usize = 1 << 18;
-
 /// The default memory limit for caching stream heads from sealed segments. Beyond it, old heads are evicted.
 pub const DEFAULT_HEAD_BYTES: u64 = 96 << 20;
 

@@ -40,7 +40,7 @@ impl Engine {
     }
 
     /// Sets whether new transactions include a random salt, which keeps their checksum from revealing content that is
-    /// later erased. Salting is initially on for a single-node database, and off for a cluster node.
+    /// later erased. Tests turn it off to write logs like those of the first releases.
     pub fn set_salting(&self, is_on: bool) {
         self.store.feed.set_salting(is_on);
     }

@@ -130,7 +130,7 @@ class Decision {
     const { type, isRepeated } = this.#broken;
     const problem = `the transaction has appended an event of type ${type} that requireNone forbids`;
     if (isRepeated || this.events.length > this.#eventsAtLastRequire) return { error: alreadyExists(problem) };
-    // Programs for 0.7.0 may append their claim first, and mean only the stored events.
+    // A decision may append its claim first, and mean only the stored events.
     warnings.once("claim", type, problem, "call requireNone before append");
     return undefined;
   }

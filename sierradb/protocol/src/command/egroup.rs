@@ -400,7 +400,7 @@ impl GroupCreate {
         encode_start(Some(&self.from), self.start, words);
         words.option("LEASE", Some(self.lease_ms));
         words.option("TRIES", self.tries);
-        // Defaults are left out, because 0.6.0 reads the stored request and does not know these options.
+        // Defaults are left out, as in the requests that earlier releases have stored.
         words.option("DELAY", Some(self.delay_ms).filter(|it| *it > 0));
         words.option("REVISIT", self.revisit_ms);
         words.option("LANES", Some(self.lanes).filter(|it| *it != 1));

@@ -107,7 +107,7 @@ class Decision:
         if len(distinct := set(self.forbidden)) > limits.CONDITIONS_MAX:
             return  # `commit` refuses it
         matches = {it: matching(it, self.events) for it in distinct}
-        # A program for 0.7.0 may append an event, and then require that no other one matches.
+        # A decision may append an event, and then require that no other one matches.
         checks_last = self._events_before_forbidden[-1:] == [len(self.events)]
         pairs = zip(self.forbidden, self._events_before_forbidden, strict=True)
         required: set[Alternative] = set()

@@ -15,7 +15,7 @@ pub(super) struct ReplicaMove {
     pub(super) node: Option<u64>,
     pub(super) reason: String,
     pub(super) entries_left: u64,
-    /// The copy progress in bytes. `None` if the move involves a node whose release is too old to report bytes.
+    /// The copy progress in bytes. `None` if the nodes have not reported it.
     pub(super) copy: Option<CopyProgress>,
 }
 

@@ -42,8 +42,7 @@ impl fmt::Display for Predecessor {
 }
 
 impl Dumper<'_, '_> {
-    /// Searches backwards from the `first` event of the dump. A server that is too old for that, or corruption among the
-    /// earlier events, must not fail the dump.
+    /// Searches backwards from the `first` event of the dump. Corruption among the earlier events must not fail the dump.
     pub(super) async fn find_predecessor(
         &mut self,
         first: Position,

@@ -32,8 +32,7 @@ pub(in crate::cli::tool) fn suit_ordered_mode(
     changes.count() * LONG_RUN_APPENDS >= appends.len() && appends.iter().all(is_new)
 }
 
-/// Switches the ordered mode of the connection. Returns false if the server is too old or in a cluster, or the user
-/// may not.
+/// Switches the ordered mode of the connection. Returns false if the server is in a cluster, or the user may not.
 pub(in crate::cli::tool) async fn switch_ordered_mode(
     peer: &mut RespClient,
     switch: Switch,
