@@ -6,14 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
+use sierradb_client::KeyRule;
 use sierradb_client::store::ExpectedVersion::Any;
 use sierradb_client::store::{
-    Error, GroupOptions, Json, Options, ReadOptions, Selector, Store, WorkerOptions,
+    Error, GroupOptions, HandlerError, Json, Options, ReadOptions, Selector, Store, WorkerOptions,
 };
+use sierradb_client::testing::Server;
 use tracing::field::Empty;
 
 use super::logs::Logs;
-use super::{PATIENCE, Shop, connect, start};
+use super::{PATIENCE, Shop, connect, options, start};
 
 const MOMENT: Duration = Duration::from_millis(20);
 
@@ -52,6 +54,30 @@ async fn a_hung_handler_is_dropped_and_its_span_names_the_timeout() {
     let operation = r#"messaging.operation.name="process" messaging.operation.type="process""#;
     assert_eq!(logs.count(operation), 2);
     assert_eq!(logs.count(r#"error.type="HandlerTimeout""#), 1);
+}
+
+#[tokio::test]
+async fn a_worker_at_the_limit_of_parked_streams_serves_other_partitions() {
+    let server = Server::start_with(options().key_rule(KeyRule::Braces)).unwrap();
+    let options = Options::new([server.address()]).timeout(Duration::from_secs(3));
+    let store = Store::<Shop>::connect_with(options, Json).await.unwrap();
+    for number in 0..=1_000 {
+        store.append(&format!("{{a}}-{number}"), [Shop::Paid(1)], Any, None).await.unwrap();
+    }
+    let (group, calls) =
+        (store.group("g", GroupOptions::new()).await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&calls);
+    let worker = group.start(WorkerOptions::new(), move |event| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        let is_other = &*event.stream == "other";
+        async move { if is_other { Ok(()) } else { Err(HandlerError::park("no mail")) } }
+    });
+    until(|| calls.load(Ordering::Relaxed) > 1_000).await;
+    let receipt = store.append("other", [Shop::Paid(1)], Any, None).await.unwrap();
+    group.wait(&receipt, PATIENCE).await.unwrap();
+    assert_eq!(group.parked().await.unwrap().len(), 1_000);
+    assert!(calls.load(Ordering::Relaxed) < 1_010, "the refused event is not repeated in a loop");
+    worker.unwrap().stop().await.unwrap();
 }
 
 #[tokio::test]
