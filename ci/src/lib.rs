@@ -5,7 +5,7 @@
     clippy::print_stdout,
     reason = "a tool for developers: it starts processes, reads files, measures time and prints"
 )]
-#![expect(missing_docs, clippy::missing_errors_doc, reason = "only `ci/bench` uses this library")]
+#![expect(missing_docs, reason = "only `ci/bench` uses this library")]
 
 pub mod conda;
 pub mod error;

@@ -34,7 +34,6 @@ impl TlsAcceptor {
     ///
     /// # Errors
     /// Fails with a [`TlsError`] if a required file is missing or unusable.
-    #[expect(clippy::missing_panics_doc, reason = "the provider is fixed")]
     pub fn new(pems: &PemFiles) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
         let own = Identity::load(pems, &provider, &mut warnings)?;
@@ -85,7 +84,6 @@ impl TlsConnector {
     ///
     /// # Errors
     /// Fails with a [`TlsError`] if a required file is missing or unusable.
-    #[expect(clippy::missing_panics_doc, reason = "the provider is fixed")]
     pub fn new(pems: &PemFiles) -> Result<Self, TlsError> {
         let (provider, mut warnings) = (provider(), Vec::new());
         let own = Identity::load(pems, &provider, &mut warnings)?;

@@ -52,6 +52,7 @@
 //!
 //! [`Store::call`] sends any other command. The module [`low_level`] has [`SierraClient`], which has subscriptions and
 //! works with raw payloads.
+#![deny(clippy::missing_errors_doc, clippy::missing_panics_doc)]
 #![expect(
     clippy::disallowed_macros,
     reason = "`store::handler` has a task-local, and clippy accepts this exception only for the crate"

@@ -82,7 +82,6 @@ fn is_valid_batch(bytes: Bytes) -> bool {
 }
 
 /// Returns an append of one event, encoded as a Raft message and as a forwarded request.
-#[expect(clippy::missing_panics_doc, reason = "the sample is constant")]
 pub fn sample_messages() -> [Vec<u8>; 2] {
     let event = EventDraft {
         event_id: Uuid::from_u128(2),

@@ -27,6 +27,7 @@
 //!
 //! The database runs its own threads, so its futures work with any executor. A single-node SierraDB server can open the same
 //! data directory after the application has closed it.
+#![deny(clippy::missing_errors_doc, clippy::missing_panics_doc)]
 
 mod append;
 pub mod backup;
