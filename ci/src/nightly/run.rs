@@ -48,7 +48,11 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), Failure> {
     let mut night = NightlyResults { commit: search.commit.clone(), ..NightlyResults::default() };
     night.earlier = rerun_failures(&search, &out.join(FAILING))?;
     let long = [("SIERRADB_TEST_SEARCH", "long"), ("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
-    search.step("tests", &long, &["test", "--workspace", "--no-fail-fast"].map(str::to_owned))?;
+    search.step(
+        "tests",
+        &long,
+        &["test", "--workspace", "--no-fail-fast", "--", "--include-ignored"].map(str::to_owned),
+    )?;
     search.step("corpus", &[], &sim::corpus_command())?;
     night.bugs = Bug::read_all(&search.step("mutants", &[], &sim::mutant_command(&[]))?);
     for name in ["bench", "faults"] {

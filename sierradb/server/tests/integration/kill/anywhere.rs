@@ -19,6 +19,7 @@ fn ids(events: &[Reply]) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn every_node_returns_the_events_that_any_node_acknowledged() {
     for factor in ["1", "3"] {
         let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", factor)]);

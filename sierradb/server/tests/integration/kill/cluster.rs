@@ -343,11 +343,13 @@ fn campaign(rounds: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_cluster_keeps_acknowledged_events_through_node_failures() {
     println!("{}", campaign(search_size(3, ROUNDS)));
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn pipelined_appends_succeed_while_a_replica_is_paused() {
     let mut cluster = Cluster::with(&[("SIERRA_BUCKET_COUNT", "1")]);
     cluster.wait_until(0, "ECLUSTER TRANSFER 0 0", Reply::is_ok);
@@ -367,6 +369,7 @@ fn pipelined_appends_succeed_while_a_replica_is_paused() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn idle_subscription_stays_open_while_its_bucket_has_no_leader() {
     let mut cluster = Cluster::with(&[
         ("SIERRA_REPLICATION_FACTOR", "1"),

@@ -96,6 +96,7 @@ fn has_text(dir: &Path, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_followed_cluster_is_restored_to_any_moment_after_the_loss_of_a_node_and_of_the_tool() {
     let (dir, mut cluster) = (&TestDir::new(), Cluster::with(&SIZES));
     let addrs = cluster.addrs();
@@ -142,6 +143,7 @@ fn a_followed_cluster_is_restored_to_any_moment_after_the_loss_of_a_node_and_of_
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn backups_of_earlier_releases_are_restored_to_any_moment() {
     for release in ["0.5.0", "0.6.0", "0.7.0"] {
         let dir = &TestDir::new();
@@ -153,6 +155,7 @@ fn backups_of_earlier_releases_are_restored_to_any_moment() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_moment_outside_the_backup_is_refused_with_the_range_that_the_check_prints() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[]);
@@ -170,6 +173,7 @@ fn a_moment_outside_the_backup_is_refused_with_the_range_that_the_check_prints()
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_continuous_backup_ends_at_once_for_a_mistake_and_warns_of_a_missing_permission() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[]);
@@ -187,6 +191,7 @@ fn a_continuous_backup_ends_at_once_for_a_mistake_and_warns_of_a_missing_permiss
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_restore_and_the_dump_that_it_advises_have_each_event_once() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[]);
@@ -203,6 +208,7 @@ fn a_restore_and_the_dump_that_it_advises_have_each_event_once() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_backup_reads_a_password_in_a_pipe_only_once() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[("SIERRA_AUTH_PASSWORD", "secret")]);
@@ -215,6 +221,7 @@ fn a_backup_reads_a_password_in_a_pipe_only_once() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_continuous_backup_waits_for_a_connection_its_disk_and_a_new_password() {
     let dir = &TestDir::new();
     let server = Process::start(dir, &[("SIERRA_NETWORK_MAX_CLIENTS", "2")]);

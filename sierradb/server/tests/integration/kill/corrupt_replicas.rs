@@ -109,21 +109,25 @@ fn assert_heals(count: usize, corrupt: impl Fn(usize, &Unit)) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn corrupt_segment_headers_on_two_nodes_heal() {
     assert_heals(2, |node, unit| zero(unit, 2 + node, 0, 4096));
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn corrupt_segment_headers_on_all_nodes_heal() {
     assert_heals(3, |node, unit| zero(unit, 1 + 2 * node, 0, 4096));
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn corrupt_events_on_two_nodes_heal() {
     assert_heals(2, |node, unit| corrupt_recent(unit, &marker(EVENTS - 1 - node)));
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn corrupt_events_on_all_nodes_heal_from_the_only_intact_copy_of_each() {
     assert_heals(3, |node, unit| {
         for back in [node, (node + 1) % 3] {
@@ -133,11 +137,13 @@ fn corrupt_events_on_all_nodes_heal_from_the_only_intact_copy_of_each() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn missing_segments_on_all_nodes_heal() {
     assert_heals(3, |node, unit| std::fs::remove_file(segment(unit, 1 + node)).unwrap());
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn corruption_of_one_sealed_segment_on_all_nodes_heals_while_they_run() {
     let mut units = filled();
     restart_corrupt(&mut units, 3, |node, unit| {
@@ -159,6 +165,7 @@ fn corruption_of_one_sealed_segment_on_all_nodes_heals_while_they_run() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn active_segments_are_sealed_after_their_headers_were_overwritten() {
     let mut units = filled();
     let foreign = std::fs::read(segment(&units[0], 1)).unwrap()[..4096].to_vec();
@@ -174,6 +181,7 @@ fn active_segments_are_sealed_after_their_headers_were_overwritten() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn content_stays_erased_after_a_repair_from_a_node_that_missed_the_erasure() {
     let mut units = filled();
     call(&units[0], "EAPPEND earlier E");
@@ -194,6 +202,7 @@ fn content_stays_erased_after_a_repair_from_a_node_that_missed_the_erasure() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_majority_that_lost_the_end_of_its_log_stays_down_until_it_is_recovered() {
     let mut units = filled();
     // The two nodes could have committed further entries, which the third has never seen.

@@ -26,6 +26,7 @@ fn append(units: &[&Unit], login: &[&str], version: i64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn any_node_can_be_replaced_after_disk_loss_without_changing_its_command_line() {
     let join = [("SIERRA_CLUSTER_JOIN_USER", "admin"), ("SIERRA_CLUSTER_JOIN_PASSWORD", "secret")];
     let first = Unit::new(&["--allow-join"], &[]).started();
@@ -80,6 +81,7 @@ fn any_node_can_be_replaced_after_disk_loss_without_changing_its_command_line() 
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
     let mut founders =
         ["0", "1", "2"].map(|index| Unit::new(&["--node-count", "3", "--node-index", index], &[]));
@@ -110,6 +112,7 @@ fn founding_nodes_that_lose_their_disks_do_not_form_a_second_cluster() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_node_that_is_rolled_back_to_a_snapshot_catches_up() {
     let [first, second, mut third] = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
     let snapshot = tempfile::tempdir().unwrap();
@@ -128,6 +131,7 @@ fn a_node_that_is_rolled_back_to_a_snapshot_catches_up() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_cloned_node_neither_replaces_nor_disconnects_the_original() {
     let [mut first, second, mut third] = grown(&[]);
     let disconnects = |unit: &Unit| unit.log().matches("node 2 disconnected").count();

@@ -32,6 +32,7 @@ fn wait_for_compaction(unit: &Unit) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn stream_erasure_skips_a_corrupt_block_and_reports_the_unreadable_events() {
     let mut unit = Unit::new(&[], &SETTINGS).started();
     // Erase a stream early, so that the first block, which is corrupted below, also contains an erasure's log record.
@@ -71,6 +72,7 @@ fn stream_erasure_skips_a_corrupt_block_and_reports_the_unreadable_events() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn eerasure_find_returns_a_trimmed_event_that_only_an_uncompacted_replica_has() {
     let mut units = grown(&SETTINGS);
     let id = fill(&units[0], "s", "customer:7");
@@ -101,6 +103,7 @@ fn eerasure_find_returns_a_trimmed_event_that_only_an_uncompacted_replica_has() 
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn each_destructive_command_is_logged_with_its_user() {
     let unit = Unit::new(&[], &[]).started();
     for request in [

@@ -6,6 +6,7 @@ use crate::resp::Client;
 use crate::wire::gaps::{check, fill, removals};
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn all_nodes_report_erased_and_trimmed_events_identically() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
     // Wait for the cluster: the first ordered read succeeds only when all nodes are up and all buckets have leaders.

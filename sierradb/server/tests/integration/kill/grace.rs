@@ -12,6 +12,7 @@ fn first_version(unit: &Unit, action: &str) -> Reply {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn trim_stays_undoable_and_nodes_warn_if_only_the_leader_shortens_its_grace_period() {
     let mut units = grown(&[("SIERRA_BUCKET_COUNT", "1")]);
     call(&units[0], "EWRITE w EVENT s E");

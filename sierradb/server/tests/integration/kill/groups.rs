@@ -17,6 +17,7 @@ fn end(unit: &Unit, verb: &str, group: &str, batch: &Reply, rest: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn group_leases_survive_graceful_shutdown_and_parked_streams_survive_a_crash() {
     let [mut first, second, third] = grown(&[]);
     for _ in 0..3 {
@@ -57,6 +58,7 @@ fn group_leases_survive_graceful_shutdown_and_parked_streams_survive_a_crash() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn after_a_crash_only_a_group_with_a_recent_delivery_waits_until_it_is_resumed() {
     let mut unit = Unit::new(&[], &[]).started();
     call(&unit, "EAPPEND s E");
@@ -81,6 +83,7 @@ fn after_a_crash_only_a_group_with_a_recent_delivery_waits_until_it_is_resumed()
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn the_log_reports_the_first_of_repeated_failures_and_a_star_in_the_filter_of_a_seek() {
     let unit = Unit::new(&[], &[]).started();
     call(&unit, "EAPPEND s E");
@@ -95,6 +98,7 @@ fn the_log_reports_the_first_of_repeated_failures_and_a_star_in_the_filter_of_a_
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_group_can_be_deleted_through_another_node_right_after_its_creation() {
     let [_first, second, third] = grown(&[]);
     // Both nodes must know that the cluster has groups.
@@ -106,6 +110,7 @@ fn a_group_can_be_deleted_through_another_node_right_after_its_creation() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_clean_shutdown_saves_positions_that_have_only_passed_over_events() {
     let mut unit = Unit::new(&[], &[]).started();
     call(&unit, "EAPPEND order-1 Shipped");

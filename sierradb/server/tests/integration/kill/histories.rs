@@ -102,6 +102,7 @@ fn first_segment(dir: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn corruption_blocks_bucket_moves_and_recovery_until_it_is_repaired() {
     let site = Site::new();
     let first = Node::start(&site, 0, &[FIRST]);
@@ -195,6 +196,7 @@ fn follow_cursors_across_a_recovery(site: &Site, before: &str, common: &str, und
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn replica_with_a_divergent_log_serves_no_reads_and_its_files_are_set_aside() {
     let site = Site::new();
     let first = Node::start(&site, 0, &[FIRST]);

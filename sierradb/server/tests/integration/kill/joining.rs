@@ -10,6 +10,7 @@ use crate::resp::Client;
 const SECRET: (&str, &str) = ("SIERRA_CLUSTER_SECRET", "sixteen letters!");
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn failed_join_adds_no_cluster_member() {
     let first =
         Unit::new(&["--allow-join"], &[SECRET, ("SIERRA_CLUSTER_NAME", "billing")]).started();
@@ -59,6 +60,7 @@ fn failed_join_adds_no_cluster_member() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn rolling_restart_sets_the_cluster_secret_and_status_reports_differing_login_policies() {
     let mut units = upgraded(&[]);
     for settings in [&[SECRET, ("SIERRA_CLUSTER_PREVIOUS_SECRET", "none")][..], &[SECRET]] {
@@ -81,6 +83,7 @@ fn rolling_restart_sets_the_cluster_secret_and_status_reports_differing_login_po
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_node_can_be_drained_as_soon_as_its_replacement_accepts_clients() {
     // Use a cluster without shared users. New nodes then accept clients sooner, which makes the race below more likely.
     let mut units = Vec::from(upgraded(&[("SIERRA_BUCKET_COUNT", "1")]));

@@ -25,6 +25,7 @@ fn agree<'a>(units: impl IntoIterator<Item = &'a Unit>, wanted: [Option<&str>; 2
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn the_last_backup_reaches_nodes_that_were_down_or_join_later_and_stays_forgotten() {
     let [mut first, mut second, mut third] = grown(&[]);
     let id = info(&first, "database_id").unwrap();
@@ -65,6 +66,7 @@ fn the_last_backup_reaches_nodes_that_were_down_or_join_later_and_stays_forgotte
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_moment_of_an_upgraded_cluster_closes_a_time_and_needs_only_a_majority() {
     let [first, second, mut third] = upgraded(&[]);
     let moment = |unit: &Unit, words| {

@@ -66,6 +66,7 @@ fn replace_the_disk_of(site: &Site, node: Process, at: SocketAddr) -> Process {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn events_survive_cluster_growth_disk_replacement_node_removal_and_quorum_recovery() {
     let (site, mut writers) = (Site::new(), (0..3).map(Writer::new).collect::<Vec<_>>());
     let alone = site.begin(0, &[]).ready(); // a cluster address alone does not allow joins
@@ -140,6 +141,7 @@ fn events_survive_cluster_growth_disk_replacement_node_removal_and_quorum_recove
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_node_needs_the_cluster_secret_and_its_original_key_to_rejoin() {
     let (site, secret) = (Site::new(), ("SIERRA_CLUSTER_SECRET", "sixteen letters!"));
     let first = site.begin(0, &[FIRST, secret]).ready();
@@ -156,6 +158,7 @@ fn a_node_needs_the_cluster_secret_and_its_original_key_to_rejoin() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn the_last_remaining_node_keeps_the_clusters_bucket_count_and_key_rule() {
     let site = Site::new();
     let founding = [
@@ -177,6 +180,7 @@ fn the_last_remaining_node_keeps_the_clusters_bucket_count_and_key_rule() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_joining_node_adopts_the_single_key_rule() {
     let site = Site::new();
     let first = site.begin(0, &[FIRST, ("SIERRA_PARTITION_KEY_RULE", "single")]).ready();
@@ -187,6 +191,7 @@ fn a_joining_node_adopts_the_single_key_rule() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_first_node_keeps_strict_keys_off_and_records_its_key_rule_for_backups() {
     let site = Site::new();
     let settings = [

@@ -5,6 +5,7 @@ use crate::process::{READY, run_at};
 use crate::resp::{Client, Fields};
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn server_log_and_cli_name_an_event_that_keeps_failing() {
     let unit = Unit::new(&[], &[]).started();
     let mut client = Client::connect(unit.client);
@@ -28,6 +29,7 @@ fn server_log_and_cli_name_an_event_that_keeps_failing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn advice_for_a_corrupt_cluster_file_keeps_the_only_copy_of_the_events() {
     let mut unit = Unit::new(&["--allow-join"], &[]).started();
     Client::connect(unit.client).call("EAPPEND order-7 E");

@@ -56,6 +56,7 @@ fn members(unit: &Unit) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_joined_node_that_has_lost_its_disk_and_its_address_gets_its_votes_back() {
     let mut units = pods::<4>(3, &[AUTO_REPLACE]);
     start_all(&mut units);
@@ -73,6 +74,7 @@ fn a_joined_node_that_has_lost_its_disk_and_its_address_gets_its_votes_back() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn without_auto_replace_an_empty_node_is_alive_and_waits_for_the_operator() {
     let mut units = pods::<3>(3, &[]);
     start_all(&mut units);
@@ -88,6 +90,7 @@ fn without_auto_replace_an_empty_node_is_alive_and_waits_for_the_operator() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_removed_node_stays_idle_and_joins_again_at_its_next_start() {
     let mut units = pods::<4>(3, &[]);
     start_all(&mut units);
@@ -114,6 +117,7 @@ fn a_removed_node_stays_idle_and_joins_again_at_its_next_start() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
     let (single, dir) = (Unit::new(&[], &[]).started(), &TestDir::new());
     call(&single, "EAPPEND orders Placed");
@@ -143,6 +147,7 @@ fn a_restored_founder_begins_a_cluster_only_if_there_is_none() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_waiting_founder_starts_over_if_another_returns_with_events() {
     let mut single = Unit::new(&[], &[]).started();
     call(&single, "EAPPEND orders Placed");
@@ -160,6 +165,7 @@ fn a_waiting_founder_starts_over_if_another_returns_with_events() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn founders_may_have_run_as_single_servers_without_events() {
     let mut units = pods::<3>(3, &[]);
     for (unit, buckets) in units.iter_mut().zip(["2", "2", "8"]) {
@@ -179,6 +185,7 @@ fn founders_may_have_run_as_single_servers_without_events() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn wait_fails_while_only_one_of_two_nodes_votes() {
     let mut units = pods::<3>(1, &[]);
     start_all(&mut units[..2]);
@@ -188,6 +195,7 @@ fn wait_fails_while_only_one_of_two_nodes_votes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_member_that_is_not_a_seed_keeps_empty_founders_from_creating_a_cluster() {
     let mut old = Unit::new(&["--allow-join"], &[]);
     let mut units = pods::<2>(2, &[]);
@@ -203,6 +211,7 @@ fn a_member_that_is_not_a_seed_keeps_empty_founders_from_creating_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn five_founders_each_get_their_share() {
     for name in ["a", "b"] {
         let mut units =
@@ -214,6 +223,7 @@ fn five_founders_each_get_their_share() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_directory_does_not_start_under_the_name_of_another_member() {
     let mut units = pods::<2>(2, &[]);
     start_all(&mut units);
@@ -223,6 +233,7 @@ fn a_directory_does_not_start_under_the_name_of_another_member() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_password_in_a_file_works_for_the_server_and_its_tools() {
     let dir = &TestDir::new();
     dir.write("password", "change-me\r\n");

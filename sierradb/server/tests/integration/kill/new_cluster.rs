@@ -29,11 +29,13 @@ fn assert_features_work_without_a_node([first, second, mut third]: [Unit; 3]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_cluster_grown_from_a_new_node_starts_with_feature_flags_enabled() {
     assert_features_work_without_a_node(grown(&[]));
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn founding_nodes_enable_feature_flags_even_without_shared_users() {
     let folder = tempfile::tempdir().unwrap();
     let users = folder.path().join("users.acl");

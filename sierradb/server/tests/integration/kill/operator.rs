@@ -30,6 +30,7 @@ fn expect_unready(at: SocketAddr, cause: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn non_voting_node_reports_ready_only_while_the_sole_voter_is_reachable() {
     let site = Site::new();
     let (first, http) = (site.begin(0, &[FIRST]).ready(), site.addrs[5].to_string());
@@ -60,6 +61,7 @@ fn non_voting_node_reports_ready_only_while_the_sole_voter_is_reachable() {
 /// Uses a cluster whose membership has never changed. That is a special case, because such nodes exchange no status
 /// reports.
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn can_stop_command_reports_which_nodes_of_a_static_cluster_are_safe_to_stop() {
     let site = Site::new();
     let seeds = site.addrs.map(multiaddr)[..4].join(",");
@@ -111,6 +113,7 @@ fn can_stop_command_reports_which_nodes_of_a_static_cluster_are_safe_to_stop() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn membership_changes_report_progress_and_are_idempotent() {
     let site = Site::new();
     let slow = ("SIERRA_REPLICATION_COPY_BYTES_PER_SECOND", "1048576");
@@ -156,6 +159,7 @@ fn membership_changes_report_progress_and_are_idempotent() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn can_stop_has_its_own_exit_code_if_it_cannot_run_the_check() {
     let site = Site::new();
     let users = ("SIERRA_AUTH_USERS", "user mute on nopass");
@@ -176,6 +180,7 @@ fn can_stop_has_its_own_exit_code_if_it_cannot_run_the_check() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_removal_that_needs_a_dead_node_is_refused_with_advice_that_works() {
     let site = Site::new();
     let first = site.begin(0, &[FIRST]).ready();
@@ -200,6 +205,7 @@ fn a_removal_that_needs_a_dead_node_is_refused_with_advice_that_works() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_single_server_reports_cluster_status_but_refuses_membership_changes() {
     let site = Site::new();
     let server = site.begin(0, &[]).ready();
@@ -213,6 +219,7 @@ fn a_single_server_reports_cluster_status_but_refuses_membership_changes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn docker_health_check_works_with_the_default_user_disabled() {
     let dockerfile = include_str!("../../../../../ci/docker/Dockerfile");
     let line = dockerfile.lines().find(|line| line.starts_with("HEALTHCHECK")).unwrap();

@@ -49,6 +49,7 @@ fn wait_for_nodes(unit: &Unit, count: i64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn an_upgraded_cluster_enables_its_capabilities_so_that_ordered_reads_need_only_a_majority() {
     let [mut first, second, mut third] = upgraded(&[]);
     append_chain(&second, 0..20);
@@ -83,6 +84,7 @@ fn an_upgraded_cluster_enables_its_capabilities_so_that_ordered_reads_need_only_
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn after_keeps_an_effect_behind_its_cause_through_all_nodes_and_50_changes_of_leader() {
     // Each new leader of bucket 0 advances its clock. The leader of bucket 1 has no replica that would tell it.
     let units = grown(&[("SIERRA_REPLICATION_FACTOR", "2")]);

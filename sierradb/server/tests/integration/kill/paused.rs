@@ -4,6 +4,7 @@ use crate::kill::fleet::{Unit, grown};
 use crate::process::until;
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn failed_cluster_command_reports_whether_its_change_took_effect() {
     let [first, mut second, mut third] = grown(&[("SIERRA_REPLICATION_BUFFER_TIMEOUT_MS", "3000")]);
     let mut fourth = Unit::joining(&first, &[]).started();

@@ -25,6 +25,7 @@ fn erase(unit: &Unit, request: &str, pending: i64) -> i64 {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
     let [first, second, mut third] =
         grown(&[("SIERRA_DEBUG_OP_LOG_BYTES", "1048576"), ("SIERRA_TRIM_GRACE_MS", "100")]);
@@ -61,6 +62,7 @@ fn a_restarted_node_applies_the_erasures_and_trims_that_it_missed() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_trim_waits_until_the_leader_has_repaired_a_corrupt_frame() {
     let units = grown(&[("SIERRA_BUCKET_COUNT", "1"), ("SIERRA_CACHE_CAPACITY_BYTES", "0")]);
     call(&units[0], "EWRITE w EVENT s E PAYLOAD Lovelace");

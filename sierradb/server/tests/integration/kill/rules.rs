@@ -139,6 +139,7 @@ fn assert_rules(nodes: [SocketAddr; 3], outcomes: &[[bool; 2]]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn concurrent_conditional_writes_preserve_invariants_when_the_leader_is_killed() {
     // With one bucket, a single leader handles all three partition keys.
     let mut units = grown(&[("SIERRA_BUCKET_COUNT", "1")]);

@@ -6,6 +6,7 @@ use crate::kill::raw::{Connection, Reply};
 const ID: &str = "550e8400-e29b-41d4-a716-446655440000";
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn eget_of_a_duplicated_event_id_returns_the_event_the_user_may_read_on_every_node() {
     let mut cluster = Cluster::with(&[("SIERRA_REPLICATION_FACTOR", "1")]);
     // These keys map to eight consecutive partitions, so each bucket gets several events with the same id.

@@ -19,6 +19,7 @@ fn assert_waits(unit: &Unit, reason: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn an_empty_first_node_at_a_new_address_waits_to_replace_its_old_self() {
     let [mut first, second, _third] = grown(&[]);
     call(&first, "EAPPEND orders Placed");
@@ -32,6 +33,7 @@ fn an_empty_first_node_at_a_new_address_waits_to_replace_its_old_self() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn no_kind_of_first_start_creates_a_cluster_while_a_seed_has_one() {
     let member = Unit::new(&["--allow-join"], &[]).started();
     assert!(member.log().contains("set cluster.seeds"));
@@ -57,6 +59,7 @@ fn no_kind_of_first_start_creates_a_cluster_while_a_seed_has_one() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_backup_that_is_restored_in_place_of_the_first_node_does_not_serve_beside_its_cluster() {
     let [mut first, second, third] = grown(&[]);
     call(&first, "EAPPEND orders Placed");
@@ -69,6 +72,7 @@ fn a_backup_that_is_restored_in_place_of_the_first_node_does_not_serve_beside_it
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn of_two_first_nodes_neither_serves_until_one_is_told_to_join() {
     let mut units = [(); 2].map(|()| Unit::new(&["--allow-join"], &[]));
     let seeds = units.each_ref().map(Unit::multiaddr).join(",");
@@ -83,6 +87,7 @@ fn of_two_first_nodes_neither_serves_until_one_is_told_to_join() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn both_clusters_report_a_second_database_that_was_created_while_its_seeds_were_down() {
     let mut old = Unit::new(&["--allow-join"], &[]).started();
     let mut new = Unit::new(&["--allow-join"], &[]);

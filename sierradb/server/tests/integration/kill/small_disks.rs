@@ -99,6 +99,7 @@ fn are_caught_up(unit: &Unit) -> Option<()> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn retention_frees_disk_space_even_for_empty_and_tiny_payloads() {
     for payload_len in [0, 4, 48] {
         let unit = Unit::new(&[], &SETTINGS).started();
@@ -110,6 +111,7 @@ fn retention_frees_disk_space_even_for_empty_and_tiny_payloads() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn nearly_full_disk_allows_removals_and_accepts_appends_after_retention_frees_space() {
     let mut unit = Unit::new(&[], &[&SETTINGS[..3], &[("SIERRA_TRIM_GRACE_MS", "2000")]].concat());
     if !mount(&mut unit, 6 << 20) {
@@ -137,6 +139,7 @@ fn nearly_full_disk_allows_removals_and_accepts_appends_after_retention_frees_sp
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn cluster_with_full_disks_accepts_appends_again_after_a_retention_rule_is_set() {
     let small = Some(6 << 20);
     for disks in [[small; 3], [None, small, small]] {
@@ -158,6 +161,7 @@ fn cluster_with_full_disks_accepts_appends_again_after_a_retention_rule_is_set()
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn replica_with_a_full_disk_is_reported_stuck_and_catches_up_after_events_expire() {
     let Some([first, _second, mut third]) = cluster([None, None, Some(5 << 20)]) else { return };
     call(&first, "ERETAIN SET other- AGE 1");
@@ -180,6 +184,7 @@ fn replica_with_a_full_disk_is_reported_stuck_and_catches_up_after_events_expire
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn can_stop_counts_no_idle_replica_whose_disk_is_full() {
     let Some([first, _second, third]) = cluster([None, None, Some(5 << 20)]) else { return };
     until(|| first.tool(&[], "can-stop 0").code == 0);
@@ -194,6 +199,7 @@ fn can_stop_counts_no_idle_replica_whose_disk_is_full() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn a_node_joins_on_a_disk_that_fits_only_the_compacted_history() {
     let first = Unit::new(&["--allow-join"], &SETTINGS).started();
     call(&first, "ERETAIN SET sensor- AGE 1");

@@ -60,6 +60,7 @@ fn restored(unit: &Unit) -> Unit {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
     let [first, second, mut third] = grown(&[]);
     close(&second);
@@ -83,6 +84,7 @@ fn user_changes_reach_all_nodes_new_nodes_and_restored_backups() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn upgraded_cluster_keeps_separate_users_per_node_until_acl_share_is_run() {
     let [first, second, mut third] = upgraded(&[]);
     ok(&first, &[], "ACL SETUSER ann on >a ~* +@all");
@@ -105,6 +107,7 @@ fn upgraded_cluster_keeps_separate_users_per_node_until_acl_share_is_run() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn concurrent_acl_changes_to_one_user_through_different_nodes_all_take_effect() {
     let units = grown(&[]);
     std::thread::scope(|scope| {
@@ -121,6 +124,7 @@ fn concurrent_acl_changes_to_one_user_through_different_nodes_all_take_effect() 
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn acl_load_replicates_users_file_edits_without_reverting_changes_from_other_nodes() {
     let [first, second, mut third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER ann on");
@@ -145,6 +149,7 @@ fn acl_load_replicates_users_file_edits_without_reverting_changes_from_other_nod
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn node_without_a_quorum_accepts_logins_but_refuses_acl_changes() {
     let [mut first, mut second, mut third] = grown(&[]);
     close(&first);
@@ -169,6 +174,7 @@ fn node_without_a_quorum_accepts_logins_but_refuses_acl_changes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn users_from_the_settings_are_not_replicated_and_override_shared_users() {
     let [first, mut second, third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER ann on >shared ~* +@all");
@@ -181,6 +187,7 @@ fn users_from_the_settings_are_not_replicated_and_override_shared_users() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn founding_nodes_adopt_the_only_existing_users_file() {
     let mut units =
         [0, 1, 2].map(|it| Unit::new(&["--node-count", "3", "--node-index", &it.to_string()], &[]));
@@ -202,6 +209,7 @@ fn founding_nodes_adopt_the_only_existing_users_file() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
     let mut unit = Unit::new(&[], &[]).started();
     close(&unit);
@@ -223,6 +231,7 @@ fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn recovery_keeps_a_deletion_that_only_another_directory_knows() {
     for is_in_file in [true, false] {
         let [mut first, mut second, mut third] = grown(&[]);
@@ -244,6 +253,7 @@ fn recovery_keeps_a_deletion_that_only_another_directory_knows() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn new_node_does_not_resurrect_a_deleted_user_after_recovery_loses_the_deletion() {
     let [mut first, mut second, mut third] = grown(&[]);
     ok(&first, &[], "ACL SETUSER eve on");

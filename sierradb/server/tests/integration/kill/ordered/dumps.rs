@@ -83,11 +83,13 @@ fn check_continued_dumps(units: &mut [Unit]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn continued_dumps_of_one_server_equal_a_final_dump() {
     check_continued_dumps(&mut [Unit::new(&[], SETTINGS).started()]);
 }
 
 #[test]
+#[ignore = "slow: .ci/run includes it"]
 fn continued_dumps_of_three_nodes_equal_a_final_dump() {
     check_continued_dumps(&mut grown(SETTINGS));
 }
