@@ -111,11 +111,19 @@ impl Failure {
 /// Returns true if a reply says that its node is full or cut off, so that another node may serve the request.
 pub(crate) fn is_unavailable(error: &ClientError) -> bool {
     use ErrorCode::{ClusterDown, MisConf, ReadErr, Timeout, TryAgain, WriteErr};
+    if matches!(error, ClientError::Refused { code: TryAgain, text } if is_park_limit(text)) {
+        return false;
+    }
     error.is_node_full()
         || matches!(
             error.code(),
             Some(TryAgain | ClusterDown | Timeout | MisConf | ReadErr | WriteErr)
         )
+}
+
+/// Returns whether a `TRYAGAIN` says that no further stream can be parked. Room appears only after the delivery has ended.
+pub(crate) fn is_park_limit(text: &str) -> bool {
+    text.contains("parked streams: use EGROUP RETRY")
 }
 
 /// Returns whether an error is a TLS alert about the client's certificate.

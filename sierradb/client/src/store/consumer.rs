@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use redis::{Cmd, ToRedisArgs};
 use sierradb_protocol::reply::{GroupBatch, GroupInfo};
-use sierradb_protocol::{Delivery, Value};
+use sierradb_protocol::{Delivery, ErrorCode, Value};
 
 use super::error::Error;
 use super::event::{Event, RawEvent};
@@ -148,7 +148,13 @@ impl Lease {
                 "failed to handle an event"
             );
             if parks && is_single {
-                return self.end(self.build_command("PARK", (next, error.to_string()))).await;
+                lock(&self.progress).phase = LeasePhase::Ended;
+                match self.send(self.build_command("PARK", (next, error.to_string()))).await {
+                    // The lane has no room. An ordinary failure frees this consumer for the other lanes.
+                    Err(Error::Invalid { code: Some(ErrorCode::TryAgain), .. }) => {}
+                    Err(error) => return self.abandon(error),
+                    Ok(_) => return,
+                }
             }
             // The batch counts the tries of its first event only.
             let failures = if next == first { batch.tries.saturating_sub(1) } else { 0 };

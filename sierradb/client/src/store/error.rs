@@ -4,6 +4,7 @@ use sierradb_protocol::reply::ReplyError;
 use sierradb_protocol::{CurrentVersion, ErrorCode, ExpectedVersion};
 
 use crate::base::error::ClientError;
+use crate::connection::failover::is_park_limit;
 use crate::connection::failover::{Cause, Failure, is_certificate_alert};
 use crate::connection::send::Reason;
 
@@ -211,6 +212,7 @@ impl Error {
             ErrorCode::NoAuth | ErrorCode::WrongPass | ErrorCode::NoPerm => {
                 Self::Denied { message, code }
             }
+            ErrorCode::TryAgain if is_park_limit(&message) => Self::Invalid { message, code },
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
             | ErrorCode::MisConf

@@ -166,6 +166,8 @@ function fromReply(reply: string): Error {
   if (code === "INVALIDARG" && /^the position \w+ is beyond the events/.test(text)) {
     return new DatabaseChanged(`${text}. Rebuild what was derived from the events, and connect again`, { code });
   }
+  // Room appears only after the delivery has ended.
+  if (code === "TRYAGAIN" && text.includes("parked streams: use EGROUP RETRY")) return new Invalid(text, { code });
   const isTemporary = /^(TRYAGAIN|CLUSTERDOWN|MISCONF|READERR|WRITEERR|ERR max number of clients)\b/.test(reply);
   return isTemporary ? new Unavailable(text, { code }) : new Invalid(text, { code });
 }

@@ -8,7 +8,7 @@ import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { check, checkCallback, checkOptions, isCount, stopTimeout } from "./checks.js";
 import { backoff, type Client, type RequestOptions } from "./client.js";
-import { Closed, errorType, NotFound, Park, Unavailable } from "./errors.js";
+import { Closed, errorType, Invalid, NotFound, Park, Unavailable } from "./errors.js";
 import { decodeRow, FIELDS, isSnapshot, type Row } from "./events.js";
 import { missingType } from "./filter.js";
 import * as limits from "./limits.js";
@@ -188,7 +188,14 @@ class Delivery {
       } catch (error) {
         if (supervisor.hasQuit) return;
         client.logger.error(`failed to handle group '${group}' from version ${version} of '${stream}'`, error);
-        if (error instanceof Park && !inBatches) return this.#end("PARK", sequence, error.message.toWellFormed() || "Park");
+        if (error instanceof Park && !inBatches) {
+          try {
+            return await this.#end("PARK", sequence, error.message.toWellFormed() || "Park");
+          } catch (refusal) {
+            // If the lane has no room, an ordinary failure frees this consumer for the others.
+            if (!(refusal instanceof Invalid && refusal.code === "TRYAGAIN")) throw refusal;
+          }
+        }
         // The batch counts the tries of its first event only.
         const delay = backoff(this.#next === first ? tries : 1, limits.FAIL_DELAY_MS);
         return this.#end("FAIL", inBatches ? "*" : sequence, delay, errorType(error));

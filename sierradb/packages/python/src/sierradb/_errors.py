@@ -124,6 +124,8 @@ def from_reply(reply: str) -> Error:
     code, _, text = reply.partition(" ")
     if reply.startswith("ERR max number of clients"):
         return Unavailable(text, code=code)
+    if code == "TRYAGAIN" and "parked streams: use EGROUP RETRY" in text:
+        return Invalid(text, code=code)  # room appears only after the delivery has ended
     if code == "INVALIDARG" and "have different keys, but a write" in text:
         return Invalid(text + _KEY_RULE_ADVICE, code=code)
     if code == "INVALIDARG" and re.match(r"the position \w+ is beyond the events", text):

@@ -154,12 +154,17 @@ class _GroupConsumer(Consumer):
         log.error("failed to handle group %s from %s", self._group, delivery.place, exc_info=error)
         if isinstance(error, Park) and not self._in_batches:
             reason = (str(error) or "Park").encode(errors="replace")
-            await self._end(delivery, "PARK", delivery.next, reason)
-        else:
-            delay = round(failure_delay(delivery.tries) * 1000)
-            failed = "*" if self._in_batches else delivery.next
-            # A message can quote the payload, and erasure does not remove the reason.
-            await self._end(delivery, "FAIL", failed, delay, type(error).__name__)
+            try:
+                await self._end(delivery, "PARK", delivery.next, reason)
+                return
+            except Invalid as refusal:
+                # If the lane has no room, an ordinary failure frees this consumer for the others.
+                if refusal.code != "TRYAGAIN":
+                    raise
+        delay = round(failure_delay(delivery.tries) * 1000)
+        failed = "*" if self._in_batches else delivery.next
+        # A message can quote the payload, and erasure does not remove the reason.
+        await self._end(delivery, "FAIL", failed, delay, type(error).__name__)
 
     async def _renew(self, delivery: _Delivery) -> None:
         next, sent = delivery.next, time.monotonic()

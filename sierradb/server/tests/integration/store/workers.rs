@@ -59,13 +59,13 @@ async fn a_hung_handler_is_dropped_and_its_span_names_the_timeout() {
 #[tokio::test]
 async fn a_worker_at_the_limit_of_parked_streams_serves_other_partitions() {
     let server = Server::start_with(options().key_rule(KeyRule::Braces)).unwrap();
-    let options = Options::new([server.address()]).timeout(Duration::from_secs(3));
-    let store = Store::<Shop>::connect_with(options, Json).await.unwrap();
+    let store = Store::<Shop>::connect([server.address()]).await.unwrap();
     for number in 0..=1_000 {
         store.append(&format!("{{a}}-{number}"), [Shop::Paid(1)], Any, None).await.unwrap();
     }
-    let (group, calls) =
-        (store.group("g", GroupOptions::new()).await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    // The end of the lease must not be what frees the worker.
+    let group = store.group("g", GroupOptions::new().lease(PATIENCE * 2)).await.unwrap();
+    let calls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&calls);
     let worker = group.start(WorkerOptions::new(), move |event| {
         counted.fetch_add(1, Ordering::Relaxed);
