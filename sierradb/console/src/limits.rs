@@ -109,3 +109,6 @@ pub(crate) const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A live list reads its rows again after this many updates, because their events may have been erased or trimmed.
 pub(crate) const UPDATES_PER_REREAD: u32 = 5;
+
+/// The most requests that a page sends to the server at once.
+pub(crate) const PIPELINE_DEPTH: usize = 32;

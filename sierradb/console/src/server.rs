@@ -15,6 +15,7 @@ use uuid::Uuid;
 use crate::console::ConsoleOptions;
 use crate::error::{PageError, Result, if_permitted};
 use crate::http::logins::Login;
+use crate::limits::PIPELINE_DEPTH;
 use crate::view::format::visible;
 
 /// The name of the console's connections in `CLIENT LIST`.
@@ -26,7 +27,7 @@ const NO_CLUSTER: &str = "0000000000000000";
 /// A connection to the server. Clones share it, and dropping the last one closes it.
 #[derive(Clone)]
 pub(crate) struct ServerConnection {
-    requests: mpsc::UnboundedSender<Request>,
+    requests: mpsc::Sender<Request>,
     /// The task that owns the socket. Dropping it cancels the task, even during a request.
     _task: Arc<JoinSet<()>>,
     pub(crate) database_id: Option<Uuid>,
@@ -40,9 +41,9 @@ pub(crate) struct ServerConnection {
 type Request = (Command, oneshot::Sender<Result<Value, RespError>>);
 
 /// Sends the waiting requests together, and passes on their replies until the connection fails.
-async fn pipeline(mut client: RespClient, mut queue: mpsc::UnboundedReceiver<Request>) {
+async fn pipeline(mut client: RespClient, mut queue: mpsc::Receiver<Request>) {
     let mut requests = Vec::new();
-    while queue.recv_many(&mut requests, usize::MAX).await > 0 {
+    while queue.recv_many(&mut requests, PIPELINE_DEPTH).await > 0 {
         requests.iter().for_each(|(command, _)| client.queue(command));
         for (_, caller) in requests.drain(..) {
             let reply = client.next_reply().await;
@@ -64,7 +65,7 @@ impl ServerConnection {
         let endpoint = Endpoint { user, password, ..options.server.clone() };
         Box::pin(async move {
             let client = RespClient::connect(&options.io, &endpoint).await?;
-            let ((requests, queue), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
+            let ((requests, queue), mut task) = (mpsc::channel(PIPELINE_DEPTH), JoinSet::new());
             let partitions = client.partitions.into();
             task.spawn(pipeline(client, queue));
             let server = Self {
@@ -92,7 +93,7 @@ impl ServerConnection {
         Box::pin(async move {
             let lost = || PageError::Unreachable("the connection has failed".to_owned());
             let (caller, reply) = oneshot::channel();
-            connection.requests.send((command?, caller)).map_err(|_| lost())?;
+            connection.requests.send((command?, caller)).await.map_err(|_| lost())?;
             let reply = reply.await.map_err(|_| lost())?;
             drop(connection);
             Ok(reply?)

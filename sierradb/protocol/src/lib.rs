@@ -36,7 +36,7 @@ mod value;
 mod version;
 
 pub use args::parse_number;
-pub use command::Command;
+pub use command::{Command, DEFAULT_USER};
 pub use cursor::{Cursor, CursorFault};
 pub use error_code::{ErrorCode, Retry};
 pub use field::{EventField, FieldList};
@@ -55,7 +55,3 @@ pub use request::{KeptRequest, Request, RequestWords, Span, Word};
 pub use stream_id::{EventName, EventNameError, StreamId, StreamIdError};
 pub use value::{Sink, Value, ValueBuilder};
 pub use version::{CurrentVersion, ExpectedVersion};
-
-/// The user that a login without a user name authenticates as. If this user has no password, unauthenticated
-/// connections also run as this user.
-pub const DEFAULT_USER: &str = "default";

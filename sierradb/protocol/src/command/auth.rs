@@ -24,6 +24,10 @@ pub(super) const SPEC: Spec = Spec {
     ..BASE
 };
 
+/// The user that a login without a user name authenticates as. If this user has no password, unauthenticated
+/// connections also run as this user.
+pub const DEFAULT_USER: &str = "default";
+
 /// The credentials of an `AUTH` command, or of the `AUTH` clause of `HELLO`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Auth {

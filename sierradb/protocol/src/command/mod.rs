@@ -77,7 +77,7 @@ mod words;
 pub(crate) mod test_support;
 
 pub use acl::{Acl, SecretArgs};
-pub use auth::Auth;
+pub use auth::{Auth, DEFAULT_USER};
 pub use client::{
     ClientCommand, ClientFilter, ClientKind, ClientList, LibraryAttribute, ReplyMode, SkipMe,
     Switch,
