@@ -167,8 +167,7 @@ impl LeaderState {
         handle: &ReplicaHandle,
         members: &Membership,
     ) -> LeaderReport {
-        let (io, table, bucket_id) =
-            (&reconciler.cx.io, &look.layout.table, handle.log.bucket_id());
+        let (table, bucket_id) = (&look.layout.table, handle.log.bucket_id());
         self.invited.retain(|id, life| {
             let report = look.reports.get(node_of(*id));
             report.is_none_or(|it| it.life == *life && !it.has_replica(bucket_id, *id))
@@ -188,7 +187,7 @@ impl LeaderState {
         };
         let (verdict, is_planning) = (situation.decide(), handle.status().planning.is_some());
         #[cfg(feature = "recompute")]
-        io.recompute(|_| situation.check_decision(verdict));
+        reconciler.cx.io.recompute(|_| situation.check_decision(verdict));
         let stage = self.move_stage(look, members, verdict);
         if let Decision::Take(step) = verdict
             && is_planning
