@@ -65,7 +65,8 @@ const FIXED_MEMBERS: [(u64, &str); 2] = [
 
 /// Regression seeds for the full-server simulation (`Lane::Everything`). These failures are kept as seeds because
 /// shrinking them into repro files takes too long.
-const FIXED_SERVERS: [(u64, &str); 24] = [
+const FIXED_SERVERS: [(u64, &str); 25] = [
+    (0xf138_1af3, "the model did not expect a backup to end with a leader's empty entry"),
     (0x2bb9_73d6, "a repair left an empty segment in the middle of the log"),
     (0x9f20_0004, "restore --at missed a later trim that had the append time of its position"),
     (0x9f1f_ffd5, "a client used up its ports while five servers refused it for two minutes"),

@@ -302,7 +302,9 @@ impl Operator<'_> {
             .require(used_spare == is_spare, "warning", || format!("spare catalog: {is_spare}"))?;
         let counts: Vec<u64> = catalog.logs.iter().map(|end| end.events).collect();
         let reference = self.reference_logs(&catalog.database);
-        let steps = reference.copy_progress(old.map_or(&[], |it| &it.ends), &counts);
+        // A log can end with frames without events, if only the next page showed that the closed time ends it.
+        let ends: Vec<u64> = catalog.logs.iter().map(|end| end.next_index).collect();
+        let steps = reference.copy_progress(old.map_or(&[], |it| &it.ends), &ends);
         output.check_copying(&steps, true)?;
         let (events, bytes) = steps.last().copied().unwrap_or_default();
         let prefix = format!("{} holds the snapshot ", self.mirror.dir.display());

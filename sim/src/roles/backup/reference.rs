@@ -258,13 +258,22 @@ impl ReferenceLogs {
         self.frames(counts).filter(|frame| frame.is_note).flat_map(|frame| &frame.events)
     }
 
+    /// Returns where the logs of the snapshot whose per-bucket event counts are `counts` end, as next indexes.
+    pub(super) fn next_indexes(&self, counts: &[u64]) -> Vec<u64> {
+        let last = |(log, events): (&Log, &u64)| {
+            log.frames_up_to(*events).next_back().map_or(0, |frame| frame.at.next_index)
+        };
+        self.logs.iter().zip(counts).map(last).collect()
+    }
+
     /// Returns the cumulative event and byte counts after each frame, when the logs are copied from the positions
-    /// `starts` up to the event counts `counts`.
-    pub(super) fn copy_progress(&self, starts: &[LogEnd], counts: &[u64]) -> Vec<(u64, u64)> {
+    /// `starts` up to the next indexes `ends`.
+    pub(super) fn copy_progress(&self, starts: &[LogEnd], ends: &[u64]) -> Vec<(u64, u64)> {
         let (mut steps, mut done) = (Vec::new(), (0, 0));
-        for (bucket, (log, events)) in self.logs.iter().zip(counts).enumerate() {
-            let first_index = starts.get(bucket).map_or(0, |start| start.next_index);
-            for frame in log.frames_up_to(*events).filter(|frame| frame.at.next_index > first_index)
+        for (bucket, (log, end)) in self.logs.iter().zip(ends).enumerate() {
+            let start = starts.get(bucket).map_or(0, |start| start.next_index);
+            for frame in
+                log.frames.iter().filter(|it| (start + 1..=*end).contains(&it.at.next_index))
             {
                 done = (done.0 + frame.events.len() as u64, done.1 + frame.len());
                 steps.push(done);

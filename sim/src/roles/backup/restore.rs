@@ -285,8 +285,8 @@ impl Operator<'_> {
                 check_users(job, &run.output, &target, reference)?;
             }
             if !is_bad {
-                let steps =
-                    [&[(0, 0)], reference.copy_progress(&[], &snapshot.events).as_slice()].concat();
+                let ends = reference.next_indexes(&snapshot.events);
+                let steps = [&[(0, 0)], reference.copy_progress(&[], &ends).as_slice()].concat();
                 run.output.check_copying(&steps, false)?;
             }
             let is_tidy = run.has_hit_fault()
