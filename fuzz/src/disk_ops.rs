@@ -137,6 +137,7 @@ impl Run {
         let db = opened.map_err(|error| {
             Violation::new("recovery", "not-opened", format!("{error}: {error:?}"))
         })?;
+        db.guard_stream_ids();
         for (bucket, stats) in db.stats().buckets.iter().enumerate() {
             recovery::check_writable(bucket, stats.refusing.as_deref())?;
         }

@@ -63,6 +63,7 @@ const fn members_bug(name: &'static str, breaks: &'static str, budget_seeds: u64
 #[rustfmt::skip]
 pub const DISK: &[Mutant] = &[
     disk_bug("retry_sync", "a failed fsync is retried", 50),
+    disk_bug("takeover_without_fence", "a partition takes over a stream id without cancelling the earlier claim", 800),
     disk_bug("skip_dir_sync", "the directory is not synced after a segment is created", 60),
     disk_bug("cut_any_bad_tail", "recovery mistakes bit rot for a torn write and truncates the log", 50),
     disk_bug("full_stops_reads", "a full disk also makes reads fail", 50),

@@ -37,7 +37,7 @@ const fn promise(
 }
 
 /// All promises, ordered by id.
-pub const PROMISES: [Promise; 45] = [
+pub const PROMISES: [Promise; 46] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed, unless a request erases or trims it",
@@ -317,4 +317,5 @@ pub const PROMISES: [Promise; 45] = [
     promise("P43", "Replicas end up spread over the zones, and every bucket then accepts appends while one zone of three is cut off", &["zones"], "all", &[Everything]).with_counter("zones: settled"),
     promise("P44", "A successful dump has every earlier event once, in order and in whole transactions, and no other dump looks complete", &["dump"], "all", &[Everything]).with_counter("dump: dumps"),
     promise("P45", "An import keeps the order of each stream beside other writers, and succeeds only if all events are stored", &["import"], "all", &[Everything]).with_counter("dump: imports"),
+    promise("P46", "A stream id names one stream, which requests without a key find", &["ids"], "all", &[Everything, Disk]).with_counter("find: contested ids"),
 ];

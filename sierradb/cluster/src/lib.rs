@@ -17,6 +17,7 @@
 //! | `read` | makes reads linearizable |
 //! | `backup` | takes a consistent snapshot of all buckets through any node, and shares the times of the last backups |
 //! | `membership` | changes the node table, moves replicas and enables features |
+//! | `ids` | finds and claims stream ids in all buckets |
 //! | `node` | startup, dispatch of messages, shutdown, and the public [`Node`] |
 //!
 //! # Invariants
@@ -32,6 +33,7 @@ mod backup;
 mod base;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod ids;
 mod leadership;
 mod membership;
 mod message;
@@ -44,6 +46,7 @@ mod replication;
 mod topology;
 
 pub use base::limits;
+pub use ids::Recency;
 pub use leadership::Coordinator;
 pub use membership::EnableError;
 pub use message::{

@@ -40,6 +40,7 @@ mod export;
 mod follow;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod ids;
 mod index;
 pub mod internal;
 mod maintain;

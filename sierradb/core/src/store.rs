@@ -96,7 +96,7 @@ pub(crate) struct Store {
     compress_after_ns: Arc<AtomicU64>,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) is_closing: AtomicBool,
-    stop: Shutdown,
+    pub(crate) stop: Shutdown,
     writers: Vec<Task>,
     helpers: Vec<Task>,
     lock: Mutex<Option<Arc<DirLock>>>,
@@ -138,6 +138,7 @@ impl Store {
                 let recovery = async move { lock_and_recover(io, dir, options, holding).await };
                 on_own_thread(&world, recovery).await?
             };
+            io.mark(sierradb_io::site!("recovery.finished"));
             let store = Arc::new(Self::start(io, &options, opened));
             if let Err(error) = store.recover_features().await {
                 store.close().await;
@@ -242,6 +243,10 @@ impl Store {
         }
     }
 
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.fixed.is_some()
+    }
+
     /// Returns the replica logs of the open buckets. The list is empty outside a cluster.
     pub(crate) fn replicas(&self) -> Vec<ReplicaLog> {
         self.bucket_tasks().values().filter_map(|running| running.log.clone()).collect()
@@ -327,8 +332,8 @@ impl Store {
             (admission.in_flight_count() + admission.waiting_count(), refusing)
         };
         let corrupt = bucket.segment_set.corrupt_locations();
-        let note_streams = self.known_note_streams(bucket);
         let segments = bucket.segment_set.read();
+        let note_streams = self.known_note_streams(bucket, &segments);
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
         let unsealed = segments.live.iter();
         let live_bytes: usize =
@@ -440,7 +445,10 @@ async fn lock_and_recover(
             io.disk().sync_dir(&dir).await?;
             manifest
         }
-        None => create_database(&io, &dir, &options).await?,
+        None => {
+            let is_standalone = matches!(holding, BucketSelection::Standalone);
+            create_database(&io, &dir, &options, is_standalone).await?
+        }
     };
     let max_transaction_bytes = raise_transaction_limit(&io, &dir, &mut settings, &options).await?;
     let feed = Arc::new(Feed::with_hidden(settings.partition_count, settings.bucket_count));

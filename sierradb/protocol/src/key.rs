@@ -4,6 +4,10 @@ use uuid::Uuid;
 
 use crate::id::default_partition_key;
 use crate::stream_id::StreamId;
+use crate::tenant::{tenant_key, tenant_of};
+
+/// The id of a stream of erasure notices is this prefix and the key of the erased events.
+pub const NOTICE_STREAM_PREFIX: &str = "sierradb.erased.";
 
 /// A partition key in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +57,16 @@ impl KeyRule {
         [Self::WholeName, Self::Braces, Self::Single].into_iter().find(|rule| rule.name() == name)
     }
 
-    /// Returns the part of `name` from which the key is derived.
+    /// Returns the key that the name of a tenant's stream or of a stream of erasure notices fixes.
+    #[inline]
+    pub fn fixed_key(name: &[u8]) -> Option<Uuid> {
+        match name.strip_prefix(NOTICE_STREAM_PREFIX.as_bytes()) {
+            Some(rest) => Uuid::try_parse_ascii(rest.get(..uuid::fmt::Hyphenated::LENGTH)?).ok(),
+            None => tenant_of(name).map(tenant_key),
+        }
+    }
+
+    /// Returns the part of `name` from which the key is derived, unless it has a [fixed key](Self::fixed_key).
     pub fn text(self, name: &[u8]) -> &[u8] {
         let in_braces = || {
             let rest = name.get(name.iter().position(|byte| *byte == b'{')? + 1..)?;
@@ -68,13 +81,24 @@ impl KeyRule {
 
     /// Returns the default partition key of the stream `name` under this rule.
     pub fn key_of(self, name: &[u8]) -> Uuid {
-        default_partition_key(self.text(name))
+        Self::fixed_key(name).unwrap_or_else(|| default_partition_key(self.text(name)))
     }
 
-    /// Shortens a named key to the part from which the UUID is derived, or returns the UUID if that part is empty. A
-    /// UUID key is returned unchanged.
+    /// Whether two streams have the same default key.
+    pub fn is_same_key(self, one: &[u8], other: &[u8]) -> bool {
+        match (Self::fixed_key(one), Self::fixed_key(other)) {
+            (None, None) => self.text(one) == self.text(other),
+            (one, other) => one == other,
+        }
+    }
+
+    /// Shortens a named key to the part from which the UUID is derived, or returns the UUID if that part is empty or
+    /// the key is fixed. A UUID key is returned unchanged.
     pub fn resolve(self, key: &Key) -> Key {
         let Key::Name(name) = key else { return key.clone() };
+        if let Some(fixed) = Self::fixed_key(name.as_bytes()) {
+            return Key::Uuid(fixed);
+        }
         let text = bytes::Bytes::copy_from_slice(self.text(name.as_bytes()));
         StreamId::from_bytes(text)
             .map_or_else(|_| Key::Uuid(self.key_of(name.as_bytes())), Key::Name)

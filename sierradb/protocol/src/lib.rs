@@ -32,6 +32,7 @@ mod refusal;
 pub mod reply;
 mod request;
 mod stream_id;
+pub mod tenant;
 mod value;
 mod version;
 
@@ -43,7 +44,7 @@ pub use field::{EventField, FieldList};
 pub use filter::{Condition, Filter, FilterError, Selector, check_tags};
 pub use glob::{glob_begins, glob_matches, glob_matches_exactly};
 pub use group::{ConsumerName, Delivery, GroupName};
-pub use key::{Key, KeyRule};
+pub use key::{Key, KeyRule, NOTICE_STREAM_PREFIX};
 pub use parse_error::{OptionNote, ParseError};
 pub use partition::{NoSuchPartition, PartitionId, PartitionItem, PartitionSelector, PartitionSet};
 pub use position::Position;

@@ -99,3 +99,9 @@ pub const GROUP_TRIES_WARNED: u32 = 5;
 
 /// Timestamps that were probably meant as seconds: as milliseconds they lie before 1974.
 pub const TIMESTAMPS_LIKE_SECONDS: std::ops::Range<u64> = 100_000_000..100_000_000_000;
+
+/// The longest name of a tenant, in bytes.
+pub const TENANT_MAX_BYTES: usize = 64;
+
+/// The most ids in a reply to `ESTREAMID LIST`.
+pub const AMBIGUOUS_IDS_MAX: u64 = 1_000;

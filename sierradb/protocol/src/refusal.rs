@@ -120,15 +120,13 @@ pub enum Refusal {
     #[error("stream {stream_id} belongs to key {expected}, not {got}")]
     ForeignKey { stream_id: Quoted, expected: Uuid, got: Uuid },
     #[error(
-        "stream {stream_id} exists under its default key, so this write's key would address a second stream with that id. An existing stream cannot change its key: write to it separately, or use a database created with --key-rule single"
+        "stream id {stream_id} names several streams, so add the key of one, such as PARTITION_KEY {key}. An administrator can choose the stream that the id names with ESTREAMID CHOOSE"
     )]
-    SecondStream { stream_id: Quoted },
+    AmbiguousId { stream_id: Quoted, key: Uuid },
     #[error(
         "a CHECK searches only the events of the write's key, and this write names none: give the same KEY to all writes that the CHECK must see"
     )]
     CheckWithoutKey,
-    #[error("the streams of this write could not be looked up in time; send it again")]
-    SlowLookup,
     #[error(
         "{word} is neither an option of {command} nor an existing stream ({hint}). If it is a stream id, create that stream first, with EAPPEND and the same key"
     )]
@@ -467,7 +465,7 @@ impl Refusal {
             | Self::BeyondEnd { .. }
             | Self::DifferentKeys { .. }
             | Self::ForeignKey { .. }
-            | Self::SecondStream { .. }
+            | Self::AmbiguousId { .. }
             | Self::CheckWithoutKey
             | Self::OptionAsStream { .. }
             | Self::OptionAsEvent { .. }
@@ -532,8 +530,7 @@ impl Refusal {
             | Self::FeatureUnconfirmed { .. }
             | Self::OrderUnsettled { .. }
             | Self::ShuttingDown
-            | Self::EarlierError
-            | Self::SlowLookup => ErrorCode::TryAgain,
+            | Self::EarlierError => ErrorCode::TryAgain,
             Self::PartitionUnavailable | Self::NoGroupLeader { .. } | Self::ChangeUnconfirmed => {
                 ErrorCode::ClusterDown
             }

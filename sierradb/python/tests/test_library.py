@@ -39,7 +39,6 @@ class AggregateRecorderWithTextIdsFromVersionZero(AggregateRecorder):
 class AggregateRecorderOnStrictServer(AggregateRecorder):
     settings: ClassVar = {
         "SIERRA_PARTITION__KEY_RULE": "braces",
-        "SIERRA_APPEND__STRICT_KEYS": "true",
         "SIERRA_APPEND__STRICT_VERSIONING": "true",
         "SIERRA_APPEND__REQUIRE_EVENT_ID": "true",
     }

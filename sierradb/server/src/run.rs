@@ -474,6 +474,7 @@ async fn open_database(
     let prepared = async {
         key_rule::check_and_record(rule, &database).await?;
         marker_files::mark_if_new(&io, dir, &database).await?;
+        database.guard_stream_ids();
         node_key::peer_id(&io, dir).await.map_err(|error| identity_error(dir, &error))
     };
     match prepared.await {

@@ -208,15 +208,4 @@ mod tests {
         }
         assert_matches!(Bundle::read_tar(&b""[..]), Err(BundleError::About(_)));
     }
-
-    #[test]
-    fn a_replay_under_the_single_rule_ignores_the_bundled_default_of_strict_keys() {
-        let packed = archive(&[
-            ("data/manifest", b"partition_count = 1\nbucket_count = 1\nrequires = single-key\n"),
-            ("config.toml", b"append.strict_keys = false\n"),
-            ("bundle.json", &metadata_json(json!([]))),
-        ]);
-        let config = Bundle::read_tar(&*packed).unwrap().replay_config().unwrap();
-        assert_eq!((config.key_rule.name(), config.strict_keys), ("single", true));
-    }
 }

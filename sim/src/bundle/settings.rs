@@ -63,10 +63,6 @@ impl Bundle {
         let taken =
             text.lines().filter(|line| REPLAYED_PREFIXES.iter().any(|it| line.starts_with(it)));
         let taken = taken.filter(|line| !line.starts_with("append.max_transaction_bytes"));
-        let is_implied = |line: &str| {
-            self.key_rule() == KeyRule::Single && line.starts_with("append.strict_keys")
-        };
-        let taken = taken.filter(|line| !is_implied(line));
         let lines = taken.chain(manifest.as_deref()).chain([own.as_str()]);
         load_config(lines.collect::<Vec<_>>().join("\n"))
     }

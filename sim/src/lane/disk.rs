@@ -262,7 +262,24 @@ impl<'a> DiskRun<'a> {
     async fn open(&self, io: sierradb_io::Io, watch: &DiskObserver) -> CheckResult<Option<Engine>> {
         let is_bounded = self.spec.trouble == FaultClass::Crashes;
         let read_limit = if is_bounded { self.startup_read_limit() } else { u64::MAX };
-        let opened = Engine::open_with(io, &self.dir, self.options.clone()).await;
+        // Only the reads of recovery count. Background tasks start after it, while the store still reads its features.
+        let recoveries = || {
+            self.world
+                .host
+                .marks()
+                .into_iter()
+                .find(|it| it.0.name() == "recovery.finished")
+                .map(|it| it.1)
+        };
+        let (before, mut read_bytes) = (recoveries(), 0);
+        let mut open = std::pin::pin!(Engine::open_with(io, &self.dir, self.options.clone()));
+        let opened = std::future::poll_fn(|context| {
+            if recoveries() == before {
+                read_bytes = watch.segment_bytes_read();
+            }
+            open.as_mut().poll(context)
+        })
+        .await;
         let is_healthy = matches!(self.spec.trouble, FaultClass::Crashes | FaultClass::Derived);
         let db = match opened {
             Ok(db) => db,
@@ -277,8 +294,9 @@ impl<'a> DiskRun<'a> {
             for (bucket, stats) in db.stats().buckets.iter().enumerate() {
                 recovery::check_writable(bucket, stats.refusing.as_deref())?;
             }
-            recovery::check_bytes_read(watch.segment_bytes_read(), read_limit)?;
+            recovery::check_bytes_read(read_bytes, read_limit)?;
         }
+        db.guard_stream_ids();
         Ok(Some(db))
     }
 

@@ -9,6 +9,7 @@ use sierradb_io::sim::SimHost;
 
 use super::erased::{self, NOTICE};
 use super::gapless::NextPositions;
+use super::ids::StreamIds;
 use super::ledger::{EventPosition, Ledger};
 use super::notes::Notes;
 use super::provenance;
@@ -97,6 +98,8 @@ pub struct DiskLog {
     /// The servers' internal log records (notes). They are kept apart from the client events in `events` and
     /// `progress`.
     notes: Notes,
+    /// The streams of each id.
+    pub stream_ids: StreamIds,
     /// The history of erasures and trims, built from the internal log records.
     pub removals: Removals,
     /// The ids of events that were already redacted on disk when first read. `events` stores them with their submitted
@@ -152,7 +155,7 @@ impl DiskLog {
                 self.apply_frame(Some(ledger), bucket, frame)?;
             }
         }
-        Ok(())
+        self.stream_ids.check(&self.notes, device.may_roll_back())
     }
 
     /// Like [`Self::read_new_frames`] for a single server, but leaves it to the caller to match events with requests.
@@ -210,6 +213,7 @@ impl DiskLog {
                 })?;
                 if let Some(seen) = self.events.remove(id) {
                     self.progress.roll_back(&seen);
+                    self.stream_ids.roll_back(&seen);
                     for stream in [None, Some(seen.stream)] {
                         self.ids.entry((seen.partition, stream)).or_default().pop();
                     }
@@ -276,6 +280,7 @@ impl DiskLog {
             }
             return frame.events.iter().try_for_each(|note| self.notes.add(place.bucket, note));
         }
+        frame.events.iter().for_each(|seen| self.stream_ids.add(seen, frame.append_time_ns));
         let Some(ledger) = ledger else {
             return frame.events.into_iter().try_for_each(|seen| self.insert(seen));
         };

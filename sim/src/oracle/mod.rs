@@ -26,6 +26,7 @@ pub mod full_disk;
 pub mod gapless;
 pub mod group;
 pub mod idempotent;
+pub mod ids;
 pub mod index_scan;
 pub mod ledger;
 pub mod members;

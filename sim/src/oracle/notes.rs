@@ -24,7 +24,7 @@ use crate::workload::context::RunContext;
 const FIRST_KEY: u128 = 0x6e6f_7465_7300_8000_8000_0000_0000_0000;
 
 /// The number of flags that one database can enable with a note. The two key rules exclude each other.
-const MAX_FLAG_NOTES: usize = 10;
+const MAX_FLAG_NOTES: usize = 12;
 
 /// The names of feature flags.
 pub type Flags = BTreeSet<String>;
@@ -43,7 +43,8 @@ impl Notes {
     /// Fails if the record is malformed or of an unknown kind, or skips a sequence or version.
     pub fn add(&mut self, bucket: u16, note: &SeenEvent) -> CheckResult {
         let is_known = match (&*note.stream, &*note.name) {
-            (b"ticks", b"tick" | b"barrier") => true,
+            (b"ticks", b"tick" | b"barrier" | b"fence") | (b"pointers", b"replaced") => true,
+            _ if is_pointer(note) => true,
             (
                 b"features",
                 b"enabled-notes"
@@ -55,6 +56,8 @@ impl Notes {
                 | b"enabled-compression"
                 | b"enabled-zones"
                 | b"enabled-users"
+                | b"enabled-pointers"
+                | b"enabled-ambiguous-ids"
                 | b"enabled-redaction"
                 | b"enabled-trim",
             ) => bucket == 0 && self.count_flag_notes() < MAX_FLAG_NOTES,
@@ -70,6 +73,9 @@ impl Notes {
         let is_removal = is_removal_note(note);
         let is_payload_right = match &*note.name {
             _ if is_removal => !note.payload.is_empty(),
+            b"at" | b"chosen" => note.payload.len() == 2,
+            b"fence" => note.payload.len() > 2,
+            b"replaced" if note.stream == "pointers" => note.payload.is_empty(),
             b"created" | b"updated" | b"progress" => {
                 serde_json::from_slice::<IgnoredAny>(&note.payload).is_ok()
             }
@@ -102,6 +108,18 @@ impl Notes {
     pub fn iter(&self) -> impl Iterator<Item = &SeenEvent> {
         self.by_id.values()
     }
+}
+
+/// Returns whether an internal log record tells which partition has a stream id. No such record is in a stream whose name is
+/// a short word in lower case.
+pub fn is_pointer(note: &SeenEvent) -> bool {
+    matches!(&*note.name, b"at" | b"chosen" | b"ambiguous")
+        && (note.stream.len() > 16 || !note.stream.iter().all(u8::is_ascii_lowercase))
+}
+
+/// Returns whether an internal log record belongs to the claim of a stream id.
+pub fn is_claim_note(note: &SeenEvent) -> bool {
+    is_pointer(note) || note.stream == "pointers" || note.name == "fence"
 }
 
 /// Returns whether an internal log record stores the definition or the progress of consumer groups.
@@ -147,6 +165,8 @@ pub fn check_manifests(ctx: &RunContext, is_settled: bool) -> CheckResult {
         let (name, required) = (&machine.name, manifest_flags(&machine.host, DIR));
         let may_share = may_share_users(&fleet.spec, machine);
         let is_needed = |flag: &String| match flag.as_str() {
+            "pointers" | "unique-ids" | "lost-pointers" | "ambiguous-ids" => true,
+            "notes" if required.contains("pointers") => true,
             "single-key" => fleet.spec.has_single_key(),
             "brace-keys" => fleet.spec.has_brace_keys(),
             "notes" | "order" | "groups" | "group-settings" | "redaction" | "trim"

@@ -1,7 +1,7 @@
 //! Checks a cluster's disks with the independent reader: an acknowledged event must be durable on a majority, and all
 //! logs must be equal at the end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use sierradb_io::sim::SimHost;
 
@@ -159,11 +159,11 @@ impl<'a> ReplicaLogs<'a> {
     /// # Errors
     /// Fails if two logs differ or one is invalid.
     pub fn require_equal(&self) -> CheckResult<IdsByPosition> {
-        let mut stored = IdsByPosition::new();
+        let (mut stored, mut notes) = (IdsByPosition::new(), BTreeSet::new());
         for bucket in self.holders.keys().copied() {
             let mut first: Option<Vec<LocatedEvent>> = None;
             for (machine, number) in self.replica_hosts(bucket).zip(1..) {
-                let log = self.read_log(machine, bucket)?;
+                let log = self.read_log(machine, bucket, &mut notes)?;
                 let known = first.get_or_insert_with(|| log.clone());
                 let differs = known.iter().zip(&log).position(|(a, b)| a != b);
                 let is_equal = differs.is_none() && known.len() == log.len();
@@ -175,13 +175,19 @@ impl<'a> ReplicaLogs<'a> {
                     )
                 })?;
             }
-            let events = first.unwrap_or_default().into_iter();
+            let events = first.unwrap_or_default().into_iter().filter(|it| !notes.contains(&it.2));
             stored.extend(events.map(|(_, place, id)| (place, id)));
         }
         Ok(stored)
     }
 
-    fn read_log(&self, machine: &SimHost, bucket: u16) -> CheckResult<Vec<LocatedEvent>> {
+    /// Reads a log, and adds the ids of its notes to `notes`.
+    fn read_log(
+        &self,
+        machine: &SimHost,
+        bucket: u16,
+        notes: &mut BTreeSet<u128>,
+    ) -> CheckResult<Vec<LocatedEvent>> {
         let (image, mut reader) = (self.durable_files(machine, bucket), LogReader::new(bucket));
         let mut log = Vec::new();
         let mut next: BTreeMap<u16, u64> = BTreeMap::new();
@@ -193,6 +199,7 @@ impl<'a> ReplicaLogs<'a> {
                     return Err(Violation::new("gapless", "disk", what));
                 }
             };
+            notes.extend(frame.events.iter().filter(|_| frame.is_note).map(|it| it.id));
             for event in frame.events {
                 let expected = next.entry(event.partition).or_default();
                 require(event.sequence == *expected, "gapless", "sequence", || {

@@ -6,8 +6,8 @@
 //! nodes apply the database's key rule, which is `single` in a few runs.
 //!
 //! Runs with `single` have only the roles `groups`, `members`, `order` and `service` besides. The role also restarts a
-//! node with missing or corrupt `.sdx` files. After the faults, every node must decide a conditional write. No strict
-//! write may fork an acknowledged stream, and `EWRITTEN` must find every acknowledged write and no refused one.
+//! node with missing or corrupt `.sdx` files. After the faults, every node must decide a conditional write. Of racing
+//! creations of an id, one must win, and `EWRITTEN` must find every acknowledged write and no refused one.
 
 mod keys;
 mod reader;
@@ -33,12 +33,12 @@ pub(super) const BUGS: &[Mutant] = &[
     server_bug("filter_next_jumps", "a filtered read continues at the end of the log, after matches that it has not returned", 10),
     cluster_bug(1, "write_id_ignores_key", "the event ids of a write do not depend on its key", 10),
     cluster_bug(3, "forwarded_conditions_dropped", "a forwarded write loses its conditions", 10),
-    cluster_bug(1, "strict_skips_checked_streams", "a strict write does not look up the streams that it checks", 40),
+    server_bug("scan_stays_home", "a scan without a key does not follow the pointer of its stream", 20),
 ];
 
 /// The number of `Race` steps (concurrent writes) and the number of read steps to run while faults are injected.
 const STEPS: (u64, u64) = (14, 14);
-/// The number of `Strict` steps, and of `Recall` steps.
+/// The number of `Contest` steps, and of `Recall` steps.
 const KEY_STEPS: usize = 3;
 /// The roles that choose no keys of their own, and can therefore run under the key rule `single`.
 const SINGLE_KEY_ROLES: [RoleKind; 5] =
@@ -54,8 +54,8 @@ pub(super) type Step = SeededAction<Action>;
 pub enum Action {
     /// Sends pipelined writes on several connections at once. Runs concurrently with the other steps.
     Race,
-    /// Uses one stream id under two keys.
-    Strict,
+    /// Creates one stream id under several keys at once, and then uses it without a key.
+    Contest,
     /// Looks up a new and some earlier writes with `EWRITTEN`.
     Recall,
     /// Reads pages with a filter.
@@ -104,7 +104,7 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
     timed.extend(super::draw_rare(rng, spec, 3).then_some((faults_ms, Action::LoseIndexes)));
     let mut script = seeded_script(rng, timed);
     let rng = &mut Prng::new(xxh3_64_with_seed(b"find-keys", spec.seed));
-    let actions = [Action::Strict, Action::Recall].repeat(KEY_STEPS).into_iter();
+    let actions = [Action::Contest, Action::Recall].repeat(KEY_STEPS).into_iter();
     let timed = actions.map(|action| (rng.below(faults_ms), action)).collect();
     script.extend(seeded_script(rng, timed));
     script.sort_by_key(|it| it.at_ms);
@@ -124,7 +124,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
             match step.action {
                 _ if env.ctx.faults_ended() => break,
                 Action::Race => writer.race_writes(rng).await?,
-                Action::Strict => writer.test_strict_write(rng).await?,
+                Action::Contest => writer.contest_id(rng).await?,
                 Action::Recall => writer.test_write_lookups(rng).await?,
                 Action::Read => reader::read(&words, machine, rng).await?,
                 Action::Follow => reader::test_subscription(&words, machine, rng).await?,
@@ -135,7 +135,7 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
         Ok::<_, Violation>(())
     };
     let reads = during_faults(&[Action::Read, Action::Follow, Action::Keys]);
-    let lookups = during_faults(&[Action::Strict, Action::Recall]);
+    let lookups = during_faults(&[Action::Contest, Action::Recall]);
     futures_util::future::try_join3(during_faults(&[Action::Race]), reads, lookups).await?;
 
     let mut is_alone = false;

@@ -77,6 +77,8 @@ pub struct AppendAttempt {
     pub was_stored: bool,
     /// The number of events that clients had seen in the first event's stream when the attempt began.
     pub version_floor: u64,
+    /// Whether the attempt may have to claim a stream id, which can need any bucket.
+    pub may_claim: bool,
 }
 
 impl Oracle {
@@ -217,7 +219,14 @@ impl Oracle {
         let Submission { partition, events, .. } = &*ledger.op(op).submission;
         let floor_of =
             |first: &SubmittedEvent| ledger.version_floor(&(*partition, first.stream.clone()));
-        AppendAttempt { op, boot, was_stored, version_floor: events.first().map_or(0, floor_of) }
+        let may_claim = events.iter().any(|it| floor_of(it) == 0);
+        AppendAttempt {
+            op,
+            boot,
+            was_stored,
+            version_floor: events.first().map_or(0, floor_of),
+            may_claim,
+        }
     }
 
     /// Checks and records an acknowledged append.
@@ -256,13 +265,15 @@ impl Oracle {
         failure: &AppendFailure,
         text: &str,
     ) -> CheckResult {
-        let AppendAttempt { op, boot, was_stored, version_floor } = attempt;
+        let AppendAttempt { op, boot, was_stored, version_floor, may_claim } = attempt;
         if self.trouble != FaultClass::Lying {
             idempotent::check_rejection(&self.ledger.borrow(), op, failure, was_stored)?;
         }
         let mut ledger = self.ledger.borrow_mut();
         let submission = std::rc::Rc::clone(&ledger.op(op).submission);
-        let is_excused = self.may_reject_appends(submission.partition);
+        let is_excused = self.may_reject_appends(submission.partition)
+            || may_claim && (0..self.buckets).any(|it| self.may_reject_appends(it));
+        let bucket = (!may_claim).then_some(submission.partition % self.buckets);
         let broken = |checker: &str, code: &str| {
             Err(Violation::new(checker, code, format!("submission {op}: {text}")))
         };
@@ -277,11 +288,7 @@ impl Oracle {
             }
             AppendFailure::Unavailable if !is_excused => return broken("recovery", "refusing"),
             AppendFailure::Unreadable
-                if !is_excused
-                    && !self
-                        .corruption
-                        .borrow()
-                        .is_unreadable(Some(submission.partition % self.buckets)) =>
+                if !is_excused && !self.corruption.borrow().is_unreadable(bucket) =>
             {
                 return broken("damage", "invented");
             }

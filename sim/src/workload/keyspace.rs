@@ -56,6 +56,9 @@ pub struct KeyspaceSize {
 /// The separator in the name of a single-event stream: `<first stream of the key>/only-<tag>`.
 const SINGLE_SEPARATOR: &str = "/only-";
 
+/// The id that several keys compete for.
+pub const SHARED_STREAM: &str = "shared";
+
 impl Keyspace {
     /// Generates the partition keys and streams of a run.
     pub fn new(size: KeyspaceSize) -> Self {
@@ -105,6 +108,11 @@ impl Keyspace {
             home.partition == *partition && home.streams.iter().any(|it| it == begins)
         };
         self.keys.iter().find(has_it).map(|home| home.key)
+    }
+
+    /// Returns the key of a generated stream other than [`SHARED_STREAM`], whatever its partition.
+    pub fn key_of_id(&self, id: &str) -> Option<Uuid> {
+        self.keys.iter().find_map(|home| self.key_of(&(home.partition, id.to_owned())))
     }
 
     fn random_key(&self, rng: &mut Prng) -> &KeyStreams {
@@ -247,10 +255,9 @@ fn generate_key(rng: &mut Prng, size: &KeyspaceSize, number: u32) -> KeyStreams 
     } else {
         Uuid::from_u128((u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64()))
     };
-    // Use the same stream id under several keys. If two of these keys share a partition, the store must reject appends
-    // with the second key.
+    // Use the same stream id under several keys. The store must accept only one of them.
     if rng.chance(1, 4) {
-        streams.push("shared".to_owned());
+        streams.push(SHARED_STREAM.to_owned());
     }
     KeyStreams { key, partition: PartitionId::of_key(key, size.partitions).get(), streams }
 }

@@ -27,7 +27,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sierradb::internal::Arrival;
+use sierradb::internal::{Arrival, Feature};
 use sierradb::{AppendError, AppendResult, PendingAppend, Transaction};
 use sierradb_io::{Fut, Mono, NodeId, TaskName, mutant, site};
 use tokio::sync::oneshot;
@@ -42,6 +42,9 @@ use crate::message::transactions::{self, DecodeError};
 use crate::message::{Rpc, WireAppendError, WireAppendResult};
 use crate::peers::{CallId, Peers};
 use crate::replication::{ReplicaHandle, Replicas};
+
+/// The predecessor of a request that is outside the order of its sender's [queue](crate::append::queue).
+const UNORDERED: u64 = u64::MAX;
 
 pub(crate) struct ForwardedBatch {
     pub(crate) bucket_id: u16,
@@ -131,6 +134,12 @@ impl ForwardedBatch {
                 Outcome::Final(Err(error)) if open.unresolved.is_some() && !is_conflict(&error) => {
                     open.last_refusal = Some(error);
                 }
+                Outcome::Final(Err(AppendError::KeyMismatch { stream_id, expected, .. })) => {
+                    // The wire has no form for `Misplaced`.
+                    let error = AppendError::other_key(&open.transaction, stream_id, expected);
+                    self.answers.send(open.number, Err(error));
+                    continue;
+                }
                 Outcome::Final(answer) => {
                     self.answers.send(open.number, answer);
                     continue;
@@ -207,11 +216,37 @@ impl AppendRouter {
         PendingAppend::elsewhere(Box::pin(claim))
     }
 
+    /// Makes one attempt to append `notes` past the queue, whose appends may wait for them. Returns `None` if they are not
+    /// stored, and another attempt may succeed.
+    pub(crate) async fn try_unordered(
+        self: &Arc<Self>,
+        notes: &Transaction,
+    ) -> Option<Result<(), AppendError>> {
+        let (bucket_id, clock) = (self.bucket_of(notes), self.cx.io.clock());
+        let (node, term) = self.leaders.active_leader(bucket_id)?;
+        let outcome = if node == self.cx.id {
+            let handle = self.replicas.handle(bucket_id)?;
+            let arrival = Arrival { now: clock.now(), wall_ns: clock.wall_ns() };
+            let pending = self.begin_local(term, std::iter::once(notes.clone()), arrival);
+            Outcome::classify(self.local_results(&handle, term, pending).await.pop()?)
+        } else {
+            let request =
+                transactions::append_request(term, UNORDERED, std::iter::once(notes), false);
+            let told = self.peers.calls.request(node, request).ok()?;
+            Arc::clone(self).remote_outcomes(bucket_id, term, 1, told).await.pop()?
+        };
+        match outcome {
+            Outcome::Final(answer) => Some(answer.map(drop)),
+            Outcome::Unknown(error) => Some(Err(error)),
+            Outcome::NotStored(_) => None,
+        }
+    }
+
     fn partition_of(&self, transaction: &Transaction) -> u16 {
         transaction.partition_among(self.cx.database.partition_count()).get()
     }
 
-    fn bucket_of(&self, transaction: &Transaction) -> u16 {
+    pub(crate) fn bucket_of(&self, transaction: &Transaction) -> u16 {
         self.partition_of(transaction) % self.cx.database.bucket_count()
     }
 
@@ -391,7 +426,7 @@ impl AppendRouter {
         bucket_id: u16,
         term: u64,
         count: usize,
-        told: oneshot::Receiver<Rpc>,
+        told: impl Future<Output = Result<Rpc, oneshot::error::RecvError>>,
     ) -> Vec<Outcome> {
         let unknown = |cause: &str| {
             let (cause, waited) = (cause.to_owned(), CALL_TIMEOUT);
@@ -452,7 +487,7 @@ impl AppendRouter {
             self.cx.io.mark(site!("append.before_lead"));
             return refuse(WireAppendError::NotLeader { bucket_id });
         };
-        if !self.peers.calls.accept_if_in_order(id, bucket_id, after) {
+        if after != UNORDERED && !self.peers.calls.accept_if_in_order(id, bucket_id, after) {
             self.cx.io.mark(site!("append.out_of_line"));
             return refuse(WireAppendError::NotLeader { bucket_id });
         }
@@ -466,7 +501,18 @@ impl AppendRouter {
         let name = TaskName { role: "forwarded", key: id.peer.0.into() };
         let body = async move {
             let answers = this.local_results(&handle, term, pending).await.into_iter();
-            let refused = |it| WireAppendError::new(it, bucket_id);
+            let knows_claims = || {
+                this.peers
+                    .greetings()
+                    .get(&id.peer)
+                    .is_some_and(|it| it.supports(Feature::Pointers.into()))
+            };
+            let refused = |error| match error {
+                AppendError::NoLeader { .. } if !knows_claims() => {
+                    WireAppendError::Busy { partition_id: bucket_id }
+                }
+                error => WireAppendError::new(error, bucket_id),
+            };
             let answer = |it: AppendReply| it.map(WireAppendResult::from).map_err(refused);
             this.peers.calls.reply(id, Rpc::Appended(answers.map(answer).collect()));
             drop(in_work);
@@ -482,6 +528,7 @@ fn is_conflict(error: &AppendError) -> bool {
         AppendError::WrongVersion { .. }
             | AppendError::Duplicate { .. }
             | AppendError::KeyMismatch { .. }
+            | AppendError::Misplaced { .. }
             | AppendError::ConditionFailed { .. }
             | AppendError::BeyondEnd { .. }
     )

@@ -54,6 +54,13 @@ impl AppendRouter {
         true
     }
 
+    /// Waits until the entries that the leader of a bucket has planned so far are committed. Returns false after a failure.
+    pub(crate) async fn settle(self: &Arc<Self>, bucket_id: u16) -> bool {
+        self.leaders.discover_leader(bucket_id).await;
+        let Some((node, term)) = self.leaders.active_leader(bucket_id) else { return false };
+        self.query_stored(node, term, bucket_id, Vec::new()).await.is_some()
+    }
+
     async fn query_stored(
         self: &Arc<Self>,
         node: NodeId,

@@ -106,6 +106,12 @@ pub const LATER_APPENDS_CHECKED: usize = 256;
 /// How long an append waits for a leader before it checks again, unless it is woken earlier.
 pub const LEADER_WAIT: Duration = Duration::from_millis(100);
 
+/// Claims of stream ids wait for a bucket until it has been without a leader for this long, and then fail at once.
+pub const CLAIM_LEADER_WAIT: Duration = Duration::from_secs(3);
+
+/// How often a node checks whether it must write the pointers of older streams.
+pub const BACKFILL_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Number of recent startup ids that a node keeps in its `cluster` file. A peer that has seen none of these ids cannot
 /// distinguish an older copy of the node's data directory from the original.
 pub const MAX_BOOT_IDS: usize = 100;

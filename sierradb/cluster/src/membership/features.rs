@@ -226,7 +226,13 @@ impl FeatureFlags {
     }
 
     async fn store_features(&self, features: Features) -> bool {
-        let stored = self.cx.database.require_features(features).await;
+        // Only a node's own backfill replaces the pointers that its repair has lost.
+        let features = match self.cx.database.features().contains(Feature::LostPointers) {
+            true => features.without(Feature::UniqueIds),
+            false => features,
+        };
+        let stored =
+            self.cx.database.require_features(features.without(Feature::LostPointers)).await;
         if let Err(error) = &stored {
             tracing::error!(%error, "failed to enable the features that the cluster uses; check the disk");
         }

@@ -344,6 +344,10 @@ pub(crate) enum WireAppendError {
     SlowConditions {
         partition_id: u16,
     },
+    /// The claim of a stream id needs this other bucket. Requires support for the feature `pointers`.
+    NoLeader {
+        bucket_id: u16,
+    },
 }
 
 impl From<ExpectedVersion> for WireExpected {
@@ -419,6 +423,11 @@ impl WireAppendError {
             AppendError::KeyMismatch { stream_id, expected, got } => {
                 Self::KeyMismatch { stream_id: stream_id.to_bytes(), expected, got }
             }
+            AppendError::Misplaced { stream_id, expected, transaction } => {
+                let (stream_id, got) = (stream_id.to_bytes(), transaction.partition_key());
+                Self::KeyMismatch { stream_id, expected, got }
+            }
+            AppendError::NoLeader { bucket_id, .. } => Self::NoLeader { bucket_id },
             AppendError::TooLarge { size_bytes, limit_bytes } => {
                 Self::TooLarge { size_bytes, limit_bytes }
             }
@@ -477,6 +486,9 @@ impl WireAppendError {
                 AppendError::DiskFull { free_bytes, needed_bytes }
             }
             Self::NotLeader { bucket_id } => AppendError::NotLeader { bucket_id },
+            Self::NoLeader { bucket_id } => {
+                AppendError::NoLeader { bucket_id, waited: std::time::Duration::ZERO }
+            }
             Self::Unread { bucket_id, segment, offset, cause } => {
                 AppendError::Read(ReadError::Damaged { bucket_id, segment, offset, cause })
             }

@@ -9,7 +9,7 @@
 //! | Size | Field | | Size | Field |
 //! |--:|---|---|--:|---|
 //! | 16 | id | | 8 | expected version if it is a number |
-//! | 1 | flags: 1 id may be a duplicate, 2 has a time, 4 is a note | | 8 | time |
+//! | 1 | flags: 1 id may be a duplicate, 2 has a time, 4 is a note, 8 implied key, 16 copied key | | 8 | time |
 //! | 1 | expected version: 0 any, 1 exists, 2 empty, 3 a number | | 5 × 4 | lengths of the remaining fields |
 //! | … | stream id, name | | … | payload, metadata, extensions |
 //!
@@ -17,7 +17,7 @@
 //! frame. Conditions are sent separately, as [`WireConditions`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use sierradb::internal::{EventDraft, IdOrigin};
+use sierradb::internal::{EventDraft, IdOrigin, KeyOrigin};
 use sierradb::{EventName, ExpectedVersion, InvalidTransaction, StreamId, Transaction};
 use uuid::Uuid;
 
@@ -31,6 +31,8 @@ const EVENT_BYTES: usize = 54;
 const MAY_REPEAT: u8 = 1;
 const HAS_TIME: u8 = 2;
 const IS_NOTE: u8 = 4;
+const IMPLIED_KEY: u8 = 8;
+const COPIED_KEY: u8 = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
@@ -97,7 +99,12 @@ fn encode_transaction(transaction: &Transaction, is_again: bool, out: &mut Bytes
         out.put_u8(
             if may_repeat { MAY_REPEAT } else { 0 }
                 | event.timestamp_ns.map_or(0, |_| HAS_TIME)
-                | if transaction.is_note() { IS_NOTE } else { 0 },
+                | if transaction.is_note() { IS_NOTE } else { 0 }
+                | match transaction.key_origin() {
+                    KeyOrigin::Given => 0,
+                    KeyOrigin::Implied => IMPLIED_KEY,
+                    KeyOrigin::Copied => COPIED_KEY,
+                },
         );
         let (kind, version) = match event.expected {
             ExpectedVersion::Any => (0, 0),
@@ -144,13 +151,18 @@ pub(crate) fn decode_conditional(
 fn decode_transaction(bytes: &mut Bytes) -> Result<Transaction, DecodeError> {
     let (key, count) = (Uuid::from_u128(bytes.try_get_u128()?), bytes.try_get_u32_le()?);
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let is_note = bytes.get(size_of::<Uuid>()).is_some_and(|bits| bits & IS_NOTE > 0);
+    let bits = bytes.get(size_of::<Uuid>()).copied().unwrap_or(0);
+    let origin = match bits & (IMPLIED_KEY | COPIED_KEY) {
+        IMPLIED_KEY => KeyOrigin::Implied,
+        COPIED_KEY => KeyOrigin::Copied,
+        _ => KeyOrigin::Given,
+    };
     let mut events = Vec::with_capacity(count.min(bytes.len() / EVENT_BYTES + 1));
     for _ in 0..count {
         events.push(decode_event(bytes)?);
     }
-    let transaction = Transaction::from_drafts(key, key, events)?;
-    Ok(if is_note { transaction.into_note() } else { transaction })
+    let transaction = Transaction::from_drafts(key, key, events)?.with_key_origin(origin);
+    Ok(if bits & IS_NOTE > 0 { transaction.into_note() } else { transaction })
 }
 
 fn decode_event(bytes: &mut Bytes) -> Result<EventDraft, DecodeError> {
@@ -223,7 +235,9 @@ mod tests {
             draft(3, ExpectedVersion::Empty, b"third"),
         ];
         let one = vec![draft(4, ExpectedVersion::Exact(9), &[0; 300])];
-        [all.to_vec(), one].map(|events| Transaction::from_drafts(key, key, events).unwrap())
+        [(all.to_vec(), KeyOrigin::Implied), (one, KeyOrigin::Copied)].map(|(events, origin)| {
+            Transaction::from_drafts(key, key, events).unwrap().with_key_origin(origin)
+        })
     }
 
     #[test]

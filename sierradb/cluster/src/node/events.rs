@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use sierradb::backup::{BackupError, Cut, Frames, LogPlace, Snapshot};
-use sierradb::internal::{Arrival, Feature, Horizon, Subject, TimedEvent};
+use sierradb::internal::{Arrival, Feature, Horizon, Ids, Subject, TimedEvent};
 use sierradb::{
     AppendError, AppendResult, EventBatch, EventPlace, EventRecord, EventVisitor, Matches,
     PartitionId, PendingAppend, ReadError, ReadRange, Search, StreamId, Transaction, Visited,
@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::Node;
 use crate::base::limits::LOCAL_READ_RENEWAL;
+use crate::ids::Recency;
 use crate::read::{BucketWatch, ReadMode};
 
 impl Node {
@@ -226,6 +227,26 @@ impl Node {
         visitor: &mut dyn EventVisitor,
     ) -> impl Future<Output = Result<Visited, ReadError>> {
         self.parts.reads.visit_with_trimmed(self.read_mode(), partition, subject, range, visitor)
+    }
+
+    /// Returns the stream ids of the cluster, for lookups.
+    pub fn ids(&self, recency: Recency) -> Ids<'_> {
+        self.parts.ids.for_reads(self.read_mode(), recency)
+    }
+
+    /// Returns the stream ids of the cluster, for changes.
+    pub fn ids_for_writes(&self) -> Ids<'_> {
+        self.parts.ids.for_writes()
+    }
+
+    /// Returns once every stream has its pointer. The [capabilities](Self::enable_capabilities) must be enabled.
+    pub async fn complete_pointers(&self) {
+        self.parts.ids.backfill().await;
+    }
+
+    /// Returns the time on this node's monotonic clock.
+    pub fn now(&self) -> sierradb_io::Mono {
+        self.parts.cx.io.clock().now()
     }
 
     /// Makes the local database learn of new events in `partitions`, even if other nodes hold them.

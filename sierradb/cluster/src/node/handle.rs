@@ -16,6 +16,7 @@ use super::NodeOptions;
 use crate::append::AppendRouter;
 use crate::backup::Backups;
 use crate::base::NodeContext;
+use crate::ids::StreamIds;
 use crate::leadership::Leaders;
 use crate::membership::{FeatureFlags, Reconciler, ReplicaHost, TableManager};
 use crate::peers::{PeerTrust, Peers, RpcEndpoint};
@@ -43,6 +44,7 @@ pub(super) struct NodeParts {
     pub(super) backups: Arc<Backups>,
     pub(super) features: Arc<FeatureFlags>,
     pub(super) table: Arc<TableManager>,
+    pub(super) ids: Arc<StreamIds>,
     /// The database handle that `Node::database` returns. It cannot read notes (internal log records).
     public_database: Engine,
     /// Whether the server must compare its authentication settings with its peers' at this startup.
@@ -119,6 +121,8 @@ impl Node {
             repairs.clone(),
             reads.clone(),
         );
+        let (lead, route) = ((replicas.clone(), leaders.clone()), (appends.clone(), reads.clone()));
+        let ids = StreamIds::new(cx.clone(), peers.clone(), lead, route, features.clone());
 
         logs.into_iter().for_each(|log| host.start_replica(log));
         for bucket in buckets {
@@ -134,6 +138,7 @@ impl Node {
         cx.spawn_until_stop("history", 0, repairs.clone().fetch_history_file());
         cx.spawn_until_stop("preview", 0, host.poll_removals());
         cx.spawn_until_stop("backups", 0, backups.clone().resend_last_backups());
+        cx.spawn_until_stop("backfill", 0, ids.clone().backfill_when_due());
         let parts = Arc::new(NodeParts {
             cx,
             peers,
@@ -145,6 +150,7 @@ impl Node {
             backups,
             features,
             table,
+            ids,
             public_database: database,
             is_auth_unchecked: trust.cluster_file().is_access_unchecked,
             auth_checked: Shutdown::new(),

@@ -62,6 +62,10 @@ impl ReadRouter {
         })
     }
 
+    pub(crate) async fn may_serve_locally(&self, partition: PartitionId) -> bool {
+        self.repairs.may_serve_locally(partition).await
+    }
+
     pub(crate) async fn read_event(
         self: &Arc<Self>,
         mode: ReadMode,
@@ -323,7 +327,7 @@ impl ReadRouter {
         }
     }
 
-    pub(super) async fn remote_events(
+    pub(crate) async fn remote_events(
         self: &Arc<Self>,
         partition: PartitionId,
         question: ReadRequest,
@@ -338,7 +342,7 @@ impl ReadRouter {
         }
     }
 
-    async fn remote_position(
+    pub(crate) async fn remote_position(
         self: &Arc<Self>,
         partition: PartitionId,
         question: ReadRequest,

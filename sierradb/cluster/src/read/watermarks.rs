@@ -69,10 +69,11 @@ impl ReadRouter {
         BucketWatch(buckets.map(|it| (it, it.demand.add_reader())).collect())
     }
 
-    /// Returns the partitions of a bucket, in ascending order.
+    /// Returns the partitions of a bucket, in ascending order. The last is the hidden one, whose pointers announce new streams.
     fn partitions(&self, bucket_id: u16) -> impl Iterator<Item = PartitionId> + use<> {
         let (count, step) = (self.cx.database.partition_count(), self.cx.database.bucket_count());
-        (bucket_id..count).step_by(step.into()).map(PartitionId::new)
+        let hidden = self.cx.database.hidden_partition(bucket_id);
+        (bucket_id..count).step_by(step.into()).map(PartitionId::new).chain(hidden)
     }
 
     fn watermarks(&self, bucket_id: u16) -> Vec<u64> {

@@ -5,8 +5,8 @@
 //! removed and their clients get their replies. An append that needs no disk read therefore changes threads only twice:
 //! to the writer and back.
 //!
-//! An append waits if planning it needs a disk read, or if too many entries or bytes are in flight. A reply that
-//! depends on an uncommitted entry is held until that entry commits, and does not block other appends.
+//! An append waits if planning it needs a disk read or a [claim](super::claims), or if too many entries or bytes are in
+//! flight. A reply that depends on an uncommitted entry is held until that entry commits, and does not block other appends.
 //!
 //! A bucket reads from disk for up to 16 waiting appends at a time.
 //!
@@ -33,6 +33,7 @@ use sierradb_protocol::PartitionId;
 use self::disk_space::SpacePolicy;
 pub(crate) use self::waiting::PendingLookup;
 use self::waiting::WaitingAppend;
+use crate::append::claims::Claims;
 use crate::append::commits::{CommitFailure, CommitTracker};
 use crate::append::frames::{PendingFrames, WriteQueue};
 use crate::append::health::Health;
@@ -112,6 +113,8 @@ pub(crate) struct Wakeups {
     pub(crate) writer: bool,
     /// A waiting append needs a disk read.
     pub(crate) reader: bool,
+    /// A waiting append needs a stream id claimed or looked up.
+    pub(crate) claims: bool,
 }
 
 impl Admission {
@@ -138,6 +141,15 @@ impl Admission {
             waiting: VecDeque::new(),
             held: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn claims(&mut self) -> &mut Claims {
+        &mut self.planner.claims
+    }
+
+    /// The longest time that an append may wait.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.limits.timeout
     }
 
     pub(crate) fn health(&self) -> &Health {
@@ -184,13 +196,14 @@ impl Admission {
         if let Some(refusal) = self.rejection_for(&job.transaction) {
             return (PendingAppend::ready(Err(refusal)), Wakeups::default());
         }
+        let ticket = self.planner.claims.take_ticket();
         if self.must_queue(job.partition) {
-            return self.enqueue_behind(job, view);
+            return self.enqueue_behind(job, ticket, view);
         }
         if !self.has_capacity() {
-            return self.enqueue(job, None, view);
+            return self.enqueue(job, ticket, None, view);
         }
-        match self.planner.plan(&job.transaction, job.partition, None, view, now_ns) {
+        match self.planner.plan(&job.transaction, (job.partition, ticket), None, view, now_ns) {
             Ok(planned) => {
                 let result = planned.result(&job.transaction.events);
                 let commits = Arc::clone(&self.commits);
@@ -199,12 +212,14 @@ impl Admission {
                 (pending, self.queue_write(planned, job.transaction))
             }
             Err(PlanOutcome::Reply(answer)) => (PendingAppend::ready(answer), Wakeups::default()),
-            Err(PlanOutcome::NeedsLookup(need)) => self.enqueue(job, Some(need), view),
-            Err(PlanOutcome::AfterCommit) => self.enqueue(job, None, view),
+            Err(PlanOutcome::NeedsLookup(need)) => self.enqueue(job, ticket, Some(need), view),
+            Err(PlanOutcome::AfterCommit | PlanOutcome::NeedsVerdict) => {
+                self.enqueue(job, ticket, None, view)
+            }
             Err(PlanOutcome::RetryOf { index }) => {
                 match self.retry_reply(&job.transaction, index) {
                     Ok(answer) => (self.defer_reply(index, answer, job.begun), Wakeups::default()),
-                    Err(BeingIndexed) => self.enqueue(job, None, view),
+                    Err(BeingIndexed) => self.enqueue(job, ticket, None, view),
                 }
             }
 
@@ -235,7 +250,7 @@ impl Admission {
         self.in_flight_bytes += planned.frame_len();
         self.in_flight.push_back(planned);
         // Wake the writer only when the queue reaches the threshold. Above the threshold it is already awake.
-        Wakeups { writer: self.outbox.len() == self.wake_at, reader: false }
+        Wakeups { writer: self.outbox.len() == self.wake_at, ..Wakeups::default() }
     }
 
     fn hold_reply(&mut self, index: u64, held: HeldReply) {

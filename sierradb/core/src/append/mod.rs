@@ -5,7 +5,7 @@
 //!    queues appends that must wait for capacity or for a disk read.
 //! 2. `planner` validates a transaction and assigns its versions, sequences and time. `idempotency` recognises retries, and
 //!    `version_check` compares expected versions. The planner sees committed events through the index, and events in
-//!    flight through its `overlay`.
+//!    flight through its `overlay`. `claims` has what other buckets say about the ids of new streams.
 //! 3. `frames` encodes the transaction into the next write batch, and `planned` keeps what is needed to commit it.
 //! 4. `waiters` holds the caller's pending result, and `commits` wakes the caller when the entry is committed.
 //!
@@ -18,6 +18,7 @@
 //! This layer writes nothing. `bucket`, or `replica` in a cluster, takes the planned entries, stores them and commits them.
 
 pub(crate) mod admission;
+pub(crate) mod claims;
 pub(crate) mod commits;
 pub(crate) mod frames;
 pub(crate) mod health;

@@ -6,7 +6,8 @@
 //! 1. whether the event ids are already stored or in flight ([`super::idempotency`]);
 //! 2. the [conditions] of the transaction;
 //! 3. that each stream's partition key matches that of the stream's first event;
-//! 4. the expected version of each event, counting earlier events of the same transaction.
+//! 4. the expected version of each event, counting earlier events of the same transaction;
+//! 5. that the [ids] of new streams name no stream in another partition.
 //!
 //! If a check needs data from disk, the planner returns [`PlanOutcome::NeedsLookup`]. The caller reads the data and
 //! plans again with the resulting [`LookupResults`].
@@ -18,6 +19,7 @@
 //!   never reveals an event that may still be lost.
 
 pub(crate) mod conditions;
+pub(crate) mod ids;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,7 +31,9 @@ use smallvec::SmallVec;
 use uuid::Uuid;
 
 use self::conditions::{ConditionSearch, SearchOutcome};
+use self::ids::IdCheck;
 use self::versions::AssignedVersions;
+use super::claims::Claims;
 use super::idempotency::{self, RetryMatch};
 use super::overlay::{Head, OverlaidHead, Overlay, StreamName};
 use super::planned::{PlannedEntry, PlannedEvent};
@@ -40,6 +44,7 @@ use crate::base::event::AppendResult;
 use crate::base::extension::SALT_LEN;
 use crate::base::hash::{event_id_hash, stream_hash};
 use crate::base::order::OrderClock;
+use crate::base::pointer;
 use crate::base::transaction::{EventDraft, IdOrigin, Transaction};
 use crate::index::lookup::head_cache::StreamKey;
 use crate::index::lookup::{FoundStream, StreamLocation, live_hash};
@@ -75,7 +80,7 @@ pub(crate) struct LookupResults {
     /// The results cover all segments up to this one.
     pub(crate) through_segment: u64,
     /// The stream heads in the covered segments. `None` means that the stream was not found.
-    pub(crate) streams: BTreeMap<StreamId, Option<Head>>,
+    pub(crate) streams: BTreeMap<(PartitionId, StreamId), Option<Head>>,
     /// For each event id, the frame that contains it in a sealed or unsealed segment, if any.
     pub(crate) ids: BTreeMap<Uuid, Option<Arc<Frame>>>,
     /// The candidate frames in unsealed segments that were checked, as (segment, offset).
@@ -85,8 +90,8 @@ pub(crate) struct LookupResults {
 }
 
 impl LookupResults {
-    fn stream_head(&self, stream_id: &StreamId) -> Option<Option<Head>> {
-        self.streams.get(stream_id).copied()
+    fn stream_head(&self, partition: PartitionId, stream_id: &StreamId) -> Option<Option<Head>> {
+        self.streams.get(&(partition, stream_id.clone())).copied()
     }
 
     fn event_frame(&self, event_id: Uuid) -> Option<Option<&Arc<Frame>>> {
@@ -97,9 +102,8 @@ impl LookupResults {
 /// The data that must be read from disk before a transaction can be planned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LookupRequest {
-    /// The transaction's partition key. Streams with this key can be resolved without reading a frame.
-    pub(crate) partition_key: Uuid,
-    pub(crate) streams: BTreeSet<StreamId>,
+    /// The streams, each with its expected key. A stream with that key is resolved without reading a frame.
+    pub(crate) streams: BTreeMap<(PartitionId, StreamId), Uuid>,
     pub(crate) ids: BTreeSet<Uuid>,
     /// The searches to run, keyed by the position of the condition in the transaction.
     pub(crate) searches: BTreeMap<usize, ConditionSearch>,
@@ -142,6 +146,8 @@ pub(crate) enum PlanOutcome {
     /// An in-flight entry may violate a condition, or be repeated by the transaction. So the transaction is planned
     /// again after the next commit.
     AfterCommit,
+    /// The transaction waits until the ids of its new streams are claimed or looked up.
+    NeedsVerdict,
 }
 
 /// Validates the transactions of one bucket, and assigns their versions, sequences and log indexes.
@@ -163,6 +169,8 @@ pub(crate) struct Planner {
     /// Whether other nodes can commit an entry, and serve it, while it is still in flight here.
     is_replicated: bool,
     pub(crate) salts: Option<SaltGenerator>,
+    pub(crate) ids: Option<IdCheck>,
+    pub(crate) claims: Claims,
 }
 
 /// Where the committed log of a bucket ends.
@@ -177,6 +185,8 @@ pub(crate) struct PlanStart {
 struct PlanAttempt<'a> {
     transaction: &'a Transaction,
     partition: PartitionId,
+    /// The append's ticket from [`Claims`].
+    ticket: u64,
     facts: Option<&'a LookupResults>,
     view: &'a dyn CommittedView,
     /// The disk reads that the checks so far have asked for, if any.
@@ -185,8 +195,15 @@ struct PlanAttempt<'a> {
 
 impl PlanAttempt<'_> {
     fn lookup_mut(&mut self) -> &mut LookupRequest {
-        let partition_key = self.transaction.partition_key;
-        self.need.get_or_insert_with(|| LookupRequest { partition_key, ..LookupRequest::default() })
+        self.need.get_or_insert_default()
+    }
+
+    fn request_head(&mut self, stream_id: &StreamId) {
+        self.request_head_in((self.partition, self.transaction.partition_key), stream_id);
+    }
+
+    fn request_head_in(&mut self, (partition, key): (PartitionId, Uuid), stream_id: &StreamId) {
+        self.lookup_mut().streams.insert((partition, stream_id.detached()), key);
     }
 }
 
@@ -215,6 +232,8 @@ impl Planner {
             generated_in_flight: VecDeque::new(),
             is_replicated: false,
             salts: None,
+            ids: None,
+            claims: Claims::default(),
         }
     }
 
@@ -236,6 +255,7 @@ impl Planner {
     /// Discards all in-flight entries and resumes planning after `end`.
     pub(crate) fn reset(&mut self, end: PlanStart) {
         self.overlay.clear();
+        self.claims.clear();
         self.generated_in_flight.clear();
         self.next_index = end.last_index + 1;
         self.next_sequences = end.next_sequences;
@@ -257,45 +277,71 @@ impl Planner {
     pub(crate) fn plan(
         &mut self,
         transaction: &Transaction,
-        partition: PartitionId,
+        (partition, ticket): (PartitionId, u64),
         facts: Option<&LookupResults>,
         view: &dyn CommittedView,
         now_ns: u64,
     ) -> Result<PlannedEntry, PlanOutcome> {
         // Discard the disk read results if a segment that they do not cover has been sealed since.
         let facts = facts.filter(|facts| facts.through_segment >= view.last_sealed());
-        let mut attempt = PlanAttempt { transaction, partition, facts, view, need: None };
-        self.check_duplicates(&mut attempt)?;
-        // Conditions must not be checked until it is known whether this is a retry.
-        if attempt.need.is_some() {
-            self.request_condition_reads(&mut attempt);
-        } else {
-            self.check_conditions(&mut attempt)?;
+        let mut attempt = PlanAttempt { transaction, partition, ticket, facts, view, need: None };
+        let events = match self.check_partition(&mut attempt) {
+            Ok(events) => events,
+            Err(outcome) => {
+                if let PlanOutcome::Reply(Err(AppendError::WrongVersion { stream_id, .. })) =
+                    &outcome
+                {
+                    self.check_conflict(&mut attempt, stream_id)?;
+                }
+                return Err(outcome);
+            }
+        };
+        self.check_ids(&mut attempt, &events)?;
+        if let Some(claim) = pointer::fenced_by(transaction) {
+            self.claims.cancel(&claim);
         }
-        if attempt.need.is_some() {
-            self.request_stream_heads(&mut attempt); // fetch all missing data in one round
-        }
-        if let Some(need) = attempt.need {
-            return Err(PlanOutcome::NeedsLookup(need));
-        }
-        let events = self.check_streams(&mut attempt)?;
-        match attempt.need {
-            Some(need) => Err(PlanOutcome::NeedsLookup(need)),
-            None => Ok(self.build_entry(transaction, partition, events, now_ns)),
-        }
+        Ok(self.build_entry(transaction, partition, events, now_ns))
     }
 
-    /// Predicts the disk reads that `transaction` will need while it is still queued behind other appends.
-    pub(crate) fn predict_lookups(
+    /// Makes the checks that need only the transaction's own partition, and assigns the stream versions.
+    #[inline]
+    fn check_partition(
         &self,
+        attempt: &mut PlanAttempt<'_>,
+    ) -> Result<SmallVec<PlannedEvent, 1>, PlanOutcome> {
+        self.check_duplicates(attempt)?;
+        // Conditions must not be checked until it is known whether this is a retry.
+        if attempt.transaction.is_note() && attempt.need.is_none() {
+            self.check_homes(attempt)?;
+        } else if attempt.need.is_some() {
+            self.request_condition_reads(attempt);
+        } else {
+            self.check_conditions(attempt)?;
+        }
+        if attempt.need.is_some() {
+            self.request_stream_heads(attempt); // fetch all missing data in one round
+        }
+        if let Some(need) = attempt.need.take() {
+            return Err(PlanOutcome::NeedsLookup(need));
+        }
+        let events = self.check_streams(attempt)?;
+        attempt.need.take().map_or(Ok(events), |need| Err(PlanOutcome::NeedsLookup(need)))
+    }
+
+    /// Predicts the disk reads that `transaction` will need while it is still queued behind other appends, and requests
+    /// its claims.
+    pub(crate) fn predict_lookups(
+        &mut self,
         transaction: &Transaction,
-        partition: PartitionId,
+        (partition, ticket): (PartitionId, u64),
+        facts: Option<&LookupResults>,
         view: &dyn CommittedView,
     ) -> Option<LookupRequest> {
-        let mut attempt = PlanAttempt { transaction, partition, facts: None, view, need: None };
+        let mut attempt = PlanAttempt { transaction, partition, ticket, facts, view, need: None };
         self.check_duplicates(&mut attempt).ok()?;
         self.request_condition_reads(&mut attempt);
         self.request_stream_heads(&mut attempt);
+        self.predict_claims(&mut attempt);
         attempt.need
     }
 
@@ -345,7 +391,7 @@ impl Planner {
     fn request_stream_heads(&self, attempt: &mut PlanAttempt<'_>) {
         for draft in &attempt.transaction.events {
             if self.stream_state(attempt, &draft.stream_id, Some(draft)).is_none() {
-                attempt.lookup_mut().streams.insert(draft.stream_id.detached());
+                attempt.request_head(&draft.stream_id);
             }
         }
     }
@@ -401,7 +447,7 @@ impl Planner {
         if let [draft] = transaction.events.as_slice() {
             // Fast path for the common case: a single event has no earlier events to account for.
             let Some(stream) = self.stream_state(attempt, &draft.stream_id, Some(draft)) else {
-                attempt.lookup_mut().streams.insert(draft.stream_id.detached());
+                attempt.request_head(&draft.stream_id);
                 return Ok(SmallVec::new());
             };
             return Ok(SmallVec::from([self.assign_version(transaction, draft, &stream)?]));
@@ -410,7 +456,7 @@ impl Planner {
         let mut numbered = SmallVec::with_capacity(transaction.events.len());
         for (position, draft) in transaction.events.iter().enumerate() {
             let Some(mut stream) = self.stream_state(attempt, &draft.stream_id, Some(draft)) else {
-                attempt.lookup_mut().streams.insert(draft.stream_id.detached());
+                attempt.request_head(&draft.stream_id);
                 continue;
             };
             if let Some(next) = earlier.next_version(position, stream.hash) {
@@ -448,7 +494,19 @@ impl Planner {
         stream_id: &StreamId,
         draft: Option<&EventDraft>,
     ) -> Option<StreamState> {
-        let partition = attempt.partition.get();
+        let place = (attempt.partition, attempt.transaction.partition_key);
+        self.stream_state_in(attempt, place, stream_id, draft)
+    }
+
+    /// Like [`Self::stream_state`], for a stream that probably has `key` in any partition of the bucket.
+    fn stream_state_in(
+        &self,
+        attempt: &PlanAttempt<'_>,
+        (partition_id, key): (PartitionId, Uuid),
+        stream_id: &StreamId,
+        draft: Option<&EventDraft>,
+    ) -> Option<StreamState> {
+        let partition = partition_id.get();
         let hash = stream_hash(self.hash_seed, partition, stream_id.as_bytes());
         let name = StreamName { partition, stream_id, hash };
         let overlaid = self.overlay.head(name);
@@ -468,12 +526,13 @@ impl Planner {
             // If the stream has an in-flight entry, use that entry's head instead of reading the disk. The committed
             // version would be needed only to report a rejection.
             None => {
-                match (attempt.facts.and_then(|facts| facts.stream_head(stream_id)), overlaid) {
+                match (
+                    attempt.facts.and_then(|facts| facts.stream_head(partition_id, stream_id)),
+                    overlaid,
+                ) {
                     (Some(known), _) => known,
                     (None, Some(overlaid)) => Some(Head { next_version: 0, ..overlaid.head }),
-                    (None, None) => {
-                        attempt.view.sealed_head(name, attempt.transaction.partition_key)?
-                    }
+                    (None, None) => attempt.view.sealed_head(name, key)?,
                 }
             }
         };
@@ -556,8 +615,7 @@ fn check_key(
         StreamKey::Chosen(key) => *key == got,
     };
     let Some(key) = stream.key.filter(|key| !is_same(key)) else { return Ok(()) };
-    let (stream_id, expected) = (stream_id.detached(), key.resolve(stream_id));
-    let error = AppendError::KeyMismatch { stream_id, expected, got };
+    let error = AppendError::other_key(transaction, stream_id.detached(), key.resolve(stream_id));
     let StreamVersions { committed_next, in_flight, .. } = stream.standing;
     Err(match in_flight {
         Some(index) if committed_next == 0 => PlanOutcome::Held { index, error },

@@ -11,6 +11,7 @@ use sierradb_protocol::{
 use uuid::Uuid;
 
 use crate::base::extension::ExtensionError;
+use crate::base::transaction::{KeyOrigin, Transaction};
 
 /// The reason why a transaction is invalid. Nothing was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -80,11 +81,15 @@ pub enum AppendError {
     /// An event id is already used by a different transaction. An exact retry succeeds instead.
     #[error("event id {event_id} is already used in partition {partition_id} by a different event")]
     Duplicate { event_id: Uuid, partition_id: u16 },
-    /// The append's partition key differs from the key of the stream's first event.
+    /// The append's partition key differs from the key of the stream's first event, or is not that of the stream's tenant.
     #[error(
         "partition key must be the same for all events in a stream: expected {expected}, got {got}"
     )]
     KeyMismatch { stream_id: StreamId, expected: Uuid, got: Uuid },
+    /// A transaction without a key of its own is for a stream with another key than its default. The database and the
+    /// server then append it with that key, so applications never see this error.
+    #[error("stream {stream_id} has the partition key {expected}")]
+    Misplaced { stream_id: StreamId, expected: Uuid, transaction: Box<Transaction> },
     /// The transaction is invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidTransaction),
@@ -139,6 +144,20 @@ pub enum AppendError {
 }
 
 impl AppendError {
+    /// Returns the error for a transaction whose stream `stream_id` has the key `expected` instead of the transaction's.
+    pub fn other_key(transaction: &Transaction, stream_id: StreamId, expected: Uuid) -> Self {
+        match transaction.key_origin() {
+            KeyOrigin::Implied => {
+                let mut transaction = Box::new(transaction.clone());
+                transaction.unshare_buffers();
+                Self::Misplaced { stream_id, expected, transaction }
+            }
+            KeyOrigin::Given | KeyOrigin::Copied => {
+                Self::KeyMismatch { stream_id, expected, got: transaction.partition_key() }
+            }
+        }
+    }
+
     /// Returns whether the same append may succeed if it is retried unchanged.
     ///
     /// Returns `false` for [`AppendError::OutcomeUnknown`], because that retry is safe only if it reuses the event ids.
@@ -156,6 +175,7 @@ impl AppendError {
             | Self::BeyondEnd { .. }
             | Self::Duplicate { .. }
             | Self::KeyMismatch { .. }
+            | Self::Misplaced { .. }
             | Self::Invalid(_)
             | Self::TooLarge { .. }
             | Self::FileLimit
@@ -198,11 +218,12 @@ pub enum ReadError {
         "{count} events to follow in partition {partition_id} are trimmed; call `next` again to continue without them"
     )]
     PassedTrimmed { partition_id: u16, count: u64 },
-    /// The id names two streams, so a call without a key cannot choose.
+    /// An older release has created several streams with the id, so a call without a key cannot choose. `key` is that of one
+    /// of them.
     #[error(
-        "stream {stream_id} exists under the key {rule_key} of the key rule and under the key {whole_name_key}; choose one with `read_stream` and `append_events`"
+        "stream id {stream_id} names several streams, one with the key {key}; choose one with `read_stream` and `append_events`"
     )]
-    TwoStreams { stream_id: StreamId, rule_key: Uuid, whole_name_key: Uuid },
+    AmbiguousId { stream_id: StreamId, key: Uuid },
     /// The database was closed.
     #[error("the database was closed; no more events will be delivered")]
     Closed,

@@ -1,10 +1,10 @@
 //! Feature flags: the kinds of stored data that older releases do not understand.
 //!
 //! A flag is listed under `requires` in the manifest, and a release without it refuses the directory. It is never
-//! disabled. There are two kinds:
+//! disabled, except for the two that say whether the [pointers](super::pointer) are complete. The others are of two kinds:
 //!
 //! - A *capability* only says that every node understands some data. Servers enable all capabilities together, as soon
-//!   as every node knows them. An embedded store enables none.
+//!   as every node knows them. A single server or an embedded store enables one when it first needs it.
 //! - A *choice* records a decision of the operator, such as a key rule or compression, and is enabled by that decision.
 
 use std::fmt;
@@ -15,7 +15,7 @@ use sierradb_protocol::KeyRule;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// Logs contain [notes](super::note), the server's internal log records. Every other feature implies `Notes`.
+    /// Logs contain [notes](super::note), the server's internal log records. Every other feature but `UniqueIds` implies `Notes`.
     Notes,
     /// Cluster leaders follow the lease rules in `base::order`, so the order of append times stays final across leader
     /// changes.
@@ -39,6 +39,14 @@ pub enum Feature {
     Zones,
     /// Old segments are compressed.
     Compression,
+    /// Logs contain [pointers](super::pointer).
+    Pointers,
+    /// Every stream outside its home partition has a pointer. Only the manifest has this flag, so a restore drops it.
+    UniqueIds,
+    /// A repair may have lost pointers, so this node must not take `UniqueIds` from its peers.
+    LostPointers,
+    /// A stream id has named several streams, so requests without a key must look for a pointer first.
+    AmbiguousIds,
 }
 
 impl Feature {
@@ -55,18 +63,30 @@ impl Feature {
         Self::GroupSettings,
         Self::Zones,
         Self::Compression,
+        Self::Pointers,
+        Self::UniqueIds,
+        Self::LostPointers,
+        Self::AmbiguousIds,
     ];
 
     /// Iterates over the capabilities, oldest release first. They imply [`Self::Notes`].
     pub fn capabilities() -> impl Iterator<Item = Self> {
         Self::KNOWN.iter().copied().filter(|feature| match feature {
-            Self::Order | Self::Groups | Self::Redaction | Self::Trim | Self::GroupSettings => true,
+            Self::Order
+            | Self::Groups
+            | Self::Redaction
+            | Self::Trim
+            | Self::GroupSettings
+            | Self::Pointers => true,
             Self::Notes
             | Self::BraceKeys
             | Self::SingleKey
             | Self::Users
             | Self::Zones
-            | Self::Compression => false,
+            | Self::Compression
+            | Self::UniqueIds
+            | Self::LostPointers
+            | Self::AmbiguousIds => false,
         })
     }
 
@@ -84,6 +104,10 @@ impl Feature {
             Self::GroupSettings => "group-settings",
             Self::Zones => "zones",
             Self::Compression => "compression",
+            Self::Pointers => "pointers",
+            Self::UniqueIds => "unique-ids",
+            Self::LostPointers => "lost-pointers",
+            Self::AmbiguousIds => "ambiguous-ids",
         }
     }
 
@@ -149,6 +173,12 @@ impl Features {
         Self(self.0 | other.0)
     }
 
+    /// This set without `feature`.
+    #[must_use]
+    pub fn without(self, feature: Feature) -> Self {
+        Self(self.0 & !feature.bit())
+    }
+
     /// Iterates over the names of the features in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Feature::KNOWN.iter().copied().filter(move |it| self.contains(*it)).map(Feature::name)
@@ -158,7 +188,10 @@ impl Features {
 impl From<Feature> for Features {
     /// Returns the set of `feature` and the features that it implies.
     fn from(feature: Feature) -> Self {
-        Self(feature.bit() | Feature::Notes.bit())
+        match feature {
+            Feature::UniqueIds => Self(feature.bit()),
+            _ => Self(feature.bit() | Feature::Notes.bit()),
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use super::features::{Feature, Features};
 use super::note::count_with_hidden;
 use super::order::OrderClock;
+use super::pointer::IdResolver;
 
 /// The watermarks of all partitions, and the other state that the buckets of a database share.
 #[derive(Debug, Default)]
@@ -32,6 +33,9 @@ pub(crate) struct Feed {
     /// committed.
     pub(crate) noted: Notify,
     omits_salts: AtomicBool,
+    /// Set by the server or the embedded API before the first append. Without it, stream ids are not checked.
+    #[expect(clippy::disallowed_types, reason = "it belongs to one database, and ends with it")]
+    pub(crate) id_resolver: std::sync::OnceLock<Box<dyn IdResolver>>,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +65,12 @@ impl Feed {
 
     pub(crate) fn add_features(&self, features: Features) {
         self.features.fetch_or(features.0, Ordering::AcqRel);
+        self.noted.notify_waiters();
+    }
+
+    /// The caller must hold the lock of the manifest.
+    pub(crate) fn set_features(&self, features: Features) {
+        self.features.store(features.0, Ordering::Release);
         self.noted.notify_waiters();
     }
 
@@ -217,6 +227,11 @@ impl WatchAll {
     /// Returns the watermark of `partition`. See [`Watch::watermark`].
     pub fn watermark(&self, partition: PartitionId) -> u64 {
         self.feed.known_watermark(partition)
+    }
+
+    /// Watches one partition, which may be a hidden one.
+    pub(crate) fn only(&self, partition: PartitionId) -> Watch {
+        Watch::new(Arc::clone(&self.feed), partition)
     }
 
     /// Waits until `ready` returns `true`. It is called immediately and after each batch of commits. Cancel-safe.

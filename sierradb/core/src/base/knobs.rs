@@ -15,6 +15,21 @@ sierradb_io::knobs! {
     /// append is validated. Looking up the heads for further events may need a background read.
     PREFETCHED_HEADS: usize = 16, least 1;
 
+    /// The most stream ids that one request to their home's bucket claims.
+    CLAIM_BATCH_IDS: usize = sierradb_protocol::limits::CONDITIONS_MAX, least 1;
+
+    /// The most batches of claims that one bucket has under way.
+    CLAIM_BATCHES_AT_ONCE: usize = 64, least 1;
+
+    /// A bucket forgets the verdicts that no waiting append needs once it has this many.
+    KEPT_VERDICTS: usize = 1_024, least 1;
+
+    /// The number of streams that the backfill of pointers reads at a time.
+    BACKFILL_PAGE_STREAMS: usize = 1_024, least 2;
+
+    /// The most streams without a key that one subscription looks up at a time.
+    PLACE_LOOKUPS_AT_ONCE: usize = 64, least 1;
+
     /// The number of index files that a lookup reads before it yields to other tasks.
     SEARCH_TURN_SOURCES: u32 = 64, least 1;
 

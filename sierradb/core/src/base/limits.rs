@@ -151,6 +151,16 @@ pub const DEFAULT_APPEND_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum size of a bucket's in-flight entries. Further appends are queued.
 pub const MAX_IN_FLIGHT_BYTES: u64 = 64 << 20;
 
+/// The least time that a partition waits before it takes over the claim of a lower one, so that two writes which each hold
+/// some ids of the other do not cancel each other for ever.
+pub const TAKEOVER_PAUSE: Duration = Duration::from_millis(20);
+
+/// The pause before a claim is repeated after an unknown outcome.
+pub const CLAIM_RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The pause after a failure to give older streams their pointers.
+pub const BACKFILL_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 /// The maximum number of queued appends per bucket. Further appends are rejected immediately.
 pub const MAX_WAITING_APPENDS: usize = 65_536;
 

@@ -8,7 +8,8 @@
 //! - `feed` holds the watermark of each partition and wakes the tasks that wait for it.
 //! - `order` is the clock for append times, `note` the records that the server writes for itself, and `features` the
 //!   flags for data that older releases do not understand.
-//! - `removal` encodes the notes that erase and trim events. `varint` and `envelope` are parts of binary formats.
+//! - `pointer` encodes the notes that make stream ids unique, and `removal` those that erase and trim events.
+//!   `varint` and `envelope` are parts of binary formats.
 //! - `matcher` compares an event with all alternatives of a filter at once.
 //! - `membership` encodes the voters and learners of a bucket.
 //! - `hash` computes the seeded hashes that indexes use, `text_file` is the checksummed text format of small files, and
@@ -35,6 +36,7 @@ pub(crate) mod membership;
 pub mod note;
 pub(crate) mod options;
 pub(crate) mod order;
+pub(crate) mod pointer;
 pub(crate) mod recompute;
 pub mod removal;
 pub(crate) mod search_query;

@@ -39,8 +39,8 @@ pub const PROGRESS_NAME: &str = "progress";
 pub enum NoteStream {
     /// One record for each feature that all nodes have enabled. Stored in bucket 0.
     Features,
-    /// Empty records that only commit an append time, for [ordered reads](super::order) or as a barrier. Stored in
-    /// every bucket.
+    /// Records that matter only to the bucket's leader: for [ordered reads](super::order), as a barrier or as a
+    /// [fence](super::pointer). Stored in every bucket.
     Ticks,
     /// One record for each creation or deletion of a consumer group. Stored in bucket 0.
     Groups,
@@ -53,10 +53,13 @@ pub enum NoteStream {
     Removals,
     /// The retention rules. Stored in bucket 0.
     Retention,
+    /// One record for each [pointer](super::pointer) that has replaced another. Stored in every bucket.
+    Pointers,
 }
 
 impl NoteStream {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Pointers,
         Self::Features,
         Self::Groups,
         Self::Progress,
@@ -77,6 +80,7 @@ impl NoteStream {
             Self::Users => "users",
             Self::Removals => "removals",
             Self::Retention => "retention",
+            Self::Pointers => "pointers",
         };
         StreamId::new(name).expect("the name is short and not empty")
     }
@@ -142,21 +146,36 @@ pub fn new(
 pub(crate) fn with_metadata(
     io: &Io,
     (bucket_id, stream): (u16, NoteStream),
-    (name, payload): (&str, Bytes),
+    content: (&str, Bytes),
     metadata: Bytes,
     expected: ExpectedVersion,
 ) -> Transaction {
-    let event = EventDraft {
+    transaction(
+        bucket_id,
+        vec![EventDraft { metadata, ..draft(io, stream.id(), content, expected) }],
+    )
+}
+
+pub(super) fn draft(
+    io: &Io,
+    stream_id: StreamId,
+    (name, payload): (&str, Bytes),
+    expected: ExpectedVersion,
+) -> EventDraft {
+    EventDraft {
         event_id: uuid_v7_with_partition_hash_in(io, 0),
         id_origin: IdOrigin::Assigned,
-        stream_id: stream.id(),
+        stream_id,
         expected,
         event_name: EventName::new(name.to_owned()).expect("the name is short and not empty"),
         timestamp_ns: None,
         payload,
-        metadata,
+        metadata: Bytes::new(),
         extensions: Bytes::new(),
-    };
+    }
+}
+
+pub(super) fn transaction(bucket_id: u16, notes: Vec<EventDraft>) -> Transaction {
     let key = key_of(bucket_id);
-    Transaction::from_drafts(key, key, vec![event]).expect("the event is valid").into_note()
+    Transaction::from_drafts(key, key, notes).expect("the notes are valid").into_note()
 }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use sierradb_io::{Io, Mono};
+use sierradb_protocol::id::event_id_of_write;
 use sierradb_protocol::{
-    Condition, EventName, ExpectedVersion, Key, PartitionId, PartitionSelector, StreamId,
+    Condition, EventName, ExpectedVersion, Key, KeyRule, PartitionId, PartitionSelector, StreamId,
 };
 use uuid::Uuid;
 
@@ -78,6 +79,19 @@ pub enum IdOrigin {
     Given,
     /// The id was generated for this attempt and cannot be stored yet, so the lookup is skipped.
     Assigned,
+}
+
+/// How a transaction got its partition key, which decides what happens if a stream has another one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum KeyOrigin {
+    /// The caller chose the key. The append fails with [`AppendError::KeyMismatch`](crate::AppendError::KeyMismatch).
+    #[default]
+    Given,
+    /// The key is the default key of all streams, and the caller named none. The append returns the transaction in
+    /// [`AppendError::Misplaced`](crate::AppendError::Misplaced).
+    Implied,
+    /// The transaction copies events of an older database. It creates a second stream with the id.
+    Copied,
 }
 
 /// The form of [`NewEvent`] that the server uses: its bytes are shared, and its timestamp is optional.
@@ -164,6 +178,7 @@ pub struct Transaction {
     /// Whether this transaction is a note (internal log record). If so, its partition key encodes a bucket id, and it
     /// is stored in that bucket's hidden partition.
     is_note: bool,
+    key_origin: KeyOrigin,
     conditions: Option<Box<Conditions>>,
 }
 
@@ -241,6 +256,7 @@ impl Transaction {
             has_default_key,
             is_detached,
             is_note,
+            key_origin: KeyOrigin::Given,
             conditions: None,
         })
     }
@@ -260,16 +276,17 @@ impl Transaction {
     }
 
     /// Builds a transaction on one stream, with the ids and timestamps that the server uses for an `EAPPEND` without
-    /// options. The partition key is `key`, or else the hash of the whole stream id.
+    /// options.
     pub(crate) fn for_stream(
         io: &Io,
         stream_id: &StreamId,
-        key: Option<Uuid>,
+        rule: KeyRule,
         mut expected: ExpectedVersion,
         events: impl IntoIterator<Item = EventData>,
     ) -> Result<Self, InvalidTransaction> {
-        let has_default_key = key.is_none();
-        let key = key.unwrap_or_else(|| default_partition_key(stream_id.as_bytes()));
+        let name = stream_id.as_bytes();
+        let has_default_key = rule == KeyRule::WholeName && KeyRule::fixed_key(name).is_none();
+        let key = rule.key_of(name);
         let hash = uuid_to_partition_hash(key);
         let mut drafts = Vec::new();
         for EventData { event_name, payload, metadata, event_id } in events {
@@ -286,7 +303,33 @@ impl Transaction {
                 extensions: Bytes::new(),
             });
         }
-        Ok(Self { is_detached: true, has_default_key, ..Self::from_drafts(key, key, drafts)? })
+        let made = Self::from_drafts(key, key, drafts)?.with_key_origin(KeyOrigin::Implied);
+        Ok(Self { is_detached: true, has_default_key, ..made })
+    }
+
+    /// Records how the transaction got its key.
+    #[must_use]
+    pub fn with_key_origin(self, key_origin: KeyOrigin) -> Self {
+        Self { key_origin, ..self }
+    }
+
+    /// How the transaction got its key.
+    pub fn key_origin(&self) -> KeyOrigin {
+        self.key_origin
+    }
+
+    /// Gives a [misplaced](crate::AppendError::Misplaced) transaction the key of its stream. If it has a write id, that
+    /// gives its events new ids.
+    #[must_use]
+    pub fn with_key(mut self, key: Uuid, write_id: Option<&[u8]>) -> Self {
+        self.conditions.iter_mut().for_each(|it| it.key_name = None);
+        if let Some(write_id) = write_id {
+            for (position, event) in (0..=u16::MAX).zip(&mut self.events) {
+                event.event_id = event_id_of_write(key, write_id, position);
+            }
+        }
+        let (partition, key_origin) = (key.into(), KeyOrigin::Given);
+        Self { partition_key: key, partition, has_default_key: false, key_origin, ..self }
     }
 
     /// Whether the transaction's partition key is the default key of `stream_id`.

@@ -8,7 +8,7 @@
 //! - `apply` commits a durable batch: it updates the index, raises the watermarks and wakes the waiting appends.
 //! - `seal` finalises a rolled segment and builds its index file, using `index_entries` and `digest`.
 //! - `disk_space` stops and resumes appends according to the free disk space.
-//! - `find_event` looks up an event by its id.
+//! - `find_event` looks up an event by its id, and `claims` claims the ids of new streams in other buckets.
 //!
 //! # Invariants
 //! - Each log has one writer. At most one batch is unsynced, and it lies in one file. Recovery depends on this.
@@ -25,6 +25,7 @@
 
 pub(crate) mod append_times;
 pub(crate) mod apply;
+mod claims;
 mod digest;
 mod disk_space;
 pub(crate) mod find_event;

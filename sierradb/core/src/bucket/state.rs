@@ -56,6 +56,8 @@ pub(crate) struct Bucket {
     pub(crate) writer_wake: Notify,
     /// Notified when a waiting append needs a disk read.
     reader_wake: Notify,
+    /// Notified when a waiting append needs a claim.
+    pub(super) claims_wake: Notify,
     /// Wakes the maintenance task after a commit, roll or seal.
     pub(crate) maintain_wake: Arc<Notify>,
     /// Notified when a segment is sealed.
@@ -180,6 +182,7 @@ impl Bucket {
             admission: Mutex::new(admission),
             writer_wake: Notify::new(),
             reader_wake: Notify::new(),
+            claims_wake: Notify::new(),
             maintain_wake,
             sealed: Notify::new(),
             has_failed_to_seal: AtomicBool::new(false),
@@ -228,6 +231,9 @@ impl Bucket {
         }
         if wakes.reader {
             self.reader_wake.notify_one();
+        }
+        if wakes.claims {
+            self.claims_wake.notify_one();
         }
     }
 
@@ -304,8 +310,12 @@ impl Bucket {
         }
     }
 
-    /// Performs the disk reads of waiting appends, and times appends out even while a read hangs. Runs until `stop`.
-    pub(crate) async fn serve_waiting_appends(self: Arc<Self>, stop: Shutdown) {
+    /// Performs the disk reads and claims of waiting appends, and times appends out even while a read hangs. Runs until `stop`.
+    pub(crate) async fn serve_waiting_appends(
+        self: Arc<Self>,
+        partition_count: u16,
+        stop: Shutdown,
+    ) {
         #[cfg(feature = "recompute")]
         self.io.recompute(|probe| self.recompute(probe, site!("recompute.opened")));
         let expire = async {
@@ -324,6 +334,7 @@ impl Bucket {
             biased; // shutdown takes priority
             () = stop.cancelled() => {}
             () = self.run_lookups() => {}
+            () = self.run_claims(partition_count) => {}
             () = expire => {}
         }
     }
@@ -431,11 +442,10 @@ impl Bucket {
     ) -> Result<LookupResults, AppendError> {
         let through_segment = self.segment_set.read().last_sealed();
         let mut facts = LookupResults { through_segment, ..LookupResults::default() };
-        let head = async |stream_id: StreamId| {
-            let wanted =
-                self.segment_set.stream_query(partition.get(), &stream_id, need.partition_key);
+        let head = async |(stream, key): ((PartitionId, StreamId), Uuid)| {
+            let wanted = self.segment_set.stream_query(stream.0.get(), &stream.1, key);
             let head = self.sealed_head(&wanted).await;
-            (stream_id, head)
+            (stream, head)
         };
         let mut heads = pin!(map_concurrently(need.streams.clone(), head));
         while let Some((stream_id, head)) = heads.next().await {

@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - The file is replaced atomically.
-//! - A running server only raises `max_transaction_bytes` and adds to `requires`. A new size is durable before a larger
+//! - A running server only raises `max_transaction_bytes` and changes `requires`. A new size is durable before a larger
 //!   transaction is accepted, because recovery uses it to bound the size of a torn write.
 //! - During a restore, `requires` names a feature that no version knows, so no server opens the unfinished directory.
 
@@ -21,7 +21,7 @@ use sierradb_io::{DiskErrorKind, Io};
 use uuid::Uuid;
 
 use crate::base::error::OpenError;
-use crate::base::features::Features;
+use crate::base::features::{Feature, Features};
 use crate::base::limits::MAX_MANIFEST_BYTES;
 use crate::base::options::DatabaseOptions;
 use crate::base::text_file::{self, TextFileError};
@@ -162,6 +162,18 @@ impl Manifest {
     /// Fails on a disk error.
     pub(crate) async fn store(&self, io: &Io, dir: &Path) -> Result<(), OpenError> {
         Ok(io.replace_file(dir, MANIFEST_NAME, self.encode()).await?)
+    }
+
+    /// Records in the manifest of `dir` that its logs may lose pointers, so that the next server writes them again. Durable
+    /// on return.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    pub(crate) async fn mark_lost_pointers(io: &Io, dir: &Path) -> Result<(), OpenError> {
+        let old = Self::load(io, dir).await?.filter(|it| it.requires.contains(Feature::Pointers));
+        let Some(old) = old else { return Ok(()) };
+        let requires = old.requires.without(Feature::UniqueIds).union(Feature::LostPointers.into());
+        Self { requires, ..old }.store(io, dir).await
     }
 
     /// Writes a placeholder manifest that prevents `dir` from being opened until it is replaced. Durable on return.

@@ -17,6 +17,7 @@ use super::users;
 use crate::base::extension;
 use crate::base::knobs::EXPORT_PIECE_BYTES;
 use crate::base::note::NoteStream;
+use crate::base::pointer::Pointer;
 use crate::index::removed::EventSet;
 use crate::index::removed::frames::has_notes;
 use crate::recovery::tail_scan::leading_zero_steps;
@@ -307,12 +308,14 @@ impl ReplacedContent {
         })
     }
 
-    /// Redacts an internal log record. Removal records and retention rules keep their payloads, because those payloads
-    /// determine which events are visible.
+    /// Redacts an internal log record. Removal records, retention rules and pointers keep their payloads, because
+    /// those determine which events are visible.
     fn for_note(note: &DecodedEvent<'_>, filler: &Filler) -> Option<Self> {
         let mut parts = Self::for_event(note, filler)?;
         let streams = [NoteStream::Removals, NoteStream::Retention];
-        if streams.iter().any(|it| it.id().as_bytes() == note.stream_id) {
+        if streams.iter().any(|it| it.id().as_bytes() == note.stream_id)
+            || Pointer::decode(note.name, note.payload).is_some()
+        {
             parts.payload = note.payload.to_vec();
         }
         Some(parts)

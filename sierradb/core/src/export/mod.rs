@@ -18,7 +18,7 @@
 //!   leave.
 //! - Only files with known names are exported, which excludes the node's private key and user account files.
 //! - The payloads of user account records are replaced regardless of the options.
-//! - Removal records and retention rules keep their payloads, which are numbers and stream prefixes.
+//! - Removal records, retention rules and pointers keep their payloads, which are numbers and stream prefixes.
 //! - Redaction preserves ids, stream and event names, timestamps, lengths and offsets.
 //! - Redaction preserves corruption: a corrupt field is still corrupt in the export, so the fault can be reproduced.
 

@@ -11,6 +11,7 @@ use crate::base::features::Feature;
 use crate::base::id::default_partition_key;
 use crate::follow::{Source, Sources, Subject};
 use crate::store::database::Database;
+use crate::store::engine::Engine;
 
 const BATCH_EVENTS: usize = 256;
 
@@ -24,13 +25,11 @@ pub struct Follower {
     database: Database,
     sources: Sources,
     ready: VecDeque<EventRecord>,
-    /// The followed stream and its first version, while its partition is still to be looked up.
-    unplaced: Option<(StreamId, u64)>,
 }
 
 impl Database {
     /// Follows a stream from `version` on, inclusive. `partition_key` is the one that its events were appended with.
-    /// The hash of the whole stream id and the key of the key rule both stand for [`Database::stream_key`].
+    /// The stream's default key and the hash of its whole id both stand for whatever key it has or gets.
     pub fn follow_stream(
         &self,
         stream_id: StreamId,
@@ -40,9 +39,11 @@ impl Database {
         let partition = self.partition_of_key(partition_key);
         let name = stream_id.as_bytes();
         let defaults = [default_partition_key(name), self.key_rule().key_of(name)];
-        let unplaced = defaults.contains(&partition_key).then(|| (stream_id.clone(), version));
-        let source = Source::new(partition, Subject::Stream(stream_id), version);
-        Follower { unplaced, ..Follower::new(self, vec![source]) }
+        let source = match defaults.contains(&partition_key) {
+            true => Source::without_key(&Engine(self.clone()), stream_id, version),
+            false => Source::new(partition, Subject::Stream(stream_id), version),
+        };
+        Follower::new(self, vec![source])
     }
 
     /// Follows all partitions, each from the sequence `start(partition)`, inclusive. A projection can resume by saving
@@ -57,7 +58,7 @@ impl Database {
 impl Follower {
     fn new(database: &Database, sources: Vec<Source>) -> Self {
         let (database, sources) = (database.clone(), Sources::new(sources));
-        Self { database, sources, ready: VecDeque::new(), unplaced: None }
+        Self { database, sources, ready: VecDeque::new() }
     }
 
     /// Waits for the next event. Cancel-safe.
@@ -66,25 +67,23 @@ impl Follower {
     /// Fails with [`ReadError`] after all readable events have been delivered. Calling it again retries the read.
     /// After [`ReadError::PassedTrimmed`], the next call continues without the trimmed events.
     pub async fn next(&mut self) -> Result<EventRecord, ReadError> {
-        if let Some((stream_id, version)) = &self.unplaced {
-            let partition =
-                self.database.partition_of_key(self.database.stream_key(stream_id).await?);
-            let source = Source::new(partition, Subject::Stream(stream_id.clone()), *version);
-            (self.sources, self.unplaced) = (Sources::new(vec![source]), None);
-        }
         let feed = self.database.watch_all();
         loop {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
             }
+            if self.sources.needs_place(&feed) {
+                let ids = Engine(self.database.clone()).ids();
+                let failed = self.sources.place(&ids, &feed, |it| it.needs_place(&feed)).await;
+                failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
+            }
             let Some(turn) = self.sources.next_turn(&feed) else {
                 if let Some(error) = self.sources.take_error() {
                     return Err(error);
                 }
-                let sources = &self.sources;
                 tokio::select! {
                     biased; // deliver the remaining events before reporting the close
-                    () = feed.until(|feed| sources.is_behind(|it| feed.watermark(it))) => continue,
+                    () = self.sources.changed(&feed) => continue,
                     () = self.database.wait_closed() => return Err(ReadError::Closed),
                 }
             };

@@ -10,14 +10,21 @@
 //! A subscriber calls [`Sources::next_turn`], reads from that source, and then calls [`Turn::delivered`] or
 //! [`Turn::failed`]. If there is no turn, it waits for the feed.
 //!
+//! A stream that was named without a key is *unplaced* until it is known to exist. [`Sources::place`] moves it to the
+//! partition that its [pointer](crate::base::pointer) names, whenever its home's bucket has new notes.
+//!
 //! Invariant: a source's `seen` never exceeds the watermark of its partition, and all of the source's events below
 //! `seen` have been delivered.
 
+use futures_util::{StreamExt, stream};
 use sierradb_protocol::{PartitionId, StreamId};
 
 use crate::base::error::ReadError;
 use crate::base::event::EventBatch;
 use crate::base::feed::WatchAll;
+use crate::base::knobs::PLACE_LOOKUPS_AT_ONCE;
+use crate::ids::Ids;
+use crate::store::engine::Engine;
 
 /// The stream or partition that a source follows.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -41,6 +48,17 @@ pub struct Source {
     seen: u64,
     /// Whether a read of this source has failed.
     is_cut: bool,
+    unplaced: Option<Unplaced>,
+}
+
+/// The known place of a stream that may not exist yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Unplaced {
+    home: PartitionId,
+    /// The hidden partition with the stream's pointers, or the home if the database has no notes.
+    notes: PartitionId,
+    /// The watermark of `notes` before the last lookup. `None` if the source must be looked up before it is read.
+    seen: Option<u64>,
 }
 
 /// All sources of a subscription.
@@ -97,7 +115,40 @@ impl Source {
     pub fn new(partition: PartitionId, subject: Subject, next: u64) -> Self {
         // A partition source never delivers sequences below `next`, so treat them as already delivered.
         let seen = if subject == Subject::Partition { next } else { 0 };
-        Self { partition, subject, next, seen, is_cut: false }
+        Self { partition, subject, next, seen, is_cut: false, unplaced: None }
+    }
+
+    /// Creates a source for the stream `id`, whatever its key. Call [`Sources::place`] before reading it.
+    pub fn without_key(database: &Engine, id: StreamId, next: u64) -> Self {
+        let home = database.home_of(&id);
+        let notes = database.pointer_partition(home).unwrap_or(home);
+        let is_here = database.partition_count() == 1
+            || !database.may_have_ambiguous_ids()
+                && database.known_stream_len(home, &id).is_some_and(|len| len > 0);
+        let seen = (database.has_all_pointers() && !database.may_have_ambiguous_ids()).then_some(0);
+        let unplaced = (!is_here).then_some(Unplaced { home, notes, seen });
+        Self { unplaced, ..Self::new(home, Subject::Stream(id), next) }
+    }
+
+    /// Returns this source, which has not been read yet, with another start.
+    #[must_use]
+    pub fn starting_at(self, next: u64) -> Self {
+        Self { unplaced: self.unplaced, ..Self::new(self.partition, self.subject, next) }
+    }
+
+    /// The partitions whose watermarks concern this source.
+    pub fn watched(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        std::iter::once(self.partition).chain(self.unplaced.map(|it| it.home))
+    }
+
+    /// Whether the source is a stream that may be in another partition.
+    pub fn is_unplaced(&self) -> bool {
+        self.unplaced.is_some()
+    }
+
+    /// Whether the stream must be [placed](Self::place) before it is read.
+    pub fn needs_place(&self, feed: &WatchAll) -> bool {
+        !self.is_cut && self.unplaced.is_some_and(|it| it.seen < Some(feed.watermark(it.notes)))
     }
 
     /// Whether there may be something to read, given the watermark of the partition.
@@ -133,6 +184,7 @@ impl Source {
         assert!(next >= self.next, "a source never goes back");
         let found = next > self.next;
         self.next = next;
+        self.unplaced.take_if(|_| found);
         if has_more {
             return; // if the rest is unreadable, the next read reports the error
         }
@@ -219,13 +271,75 @@ impl Sources {
         self.all.iter().any(|source| source.is_cut || source.is_behind(watermark(source.partition)))
     }
 
-    /// If there is exactly one source, returns its partition and the sequence that the watermark must exceed before new
-    /// events can be read.
-    pub fn only(&self) -> Option<(PartitionId, u64)> {
-        match self.all.as_slice() {
-            [source] => Some((source.partition, source.seen)),
-            _ => None,
+    /// Whether a source must be [placed](Self::place) before it is read.
+    pub fn needs_place(&self, feed: &WatchAll) -> bool {
+        self.all.iter().any(|source| source.needs_place(feed))
+    }
+
+    /// [Places](Source::place) the sources that `is_due` selects. Returns those that have failed, by position.
+    pub async fn place(
+        &mut self,
+        ids: &Ids<'_>,
+        feed: &WatchAll,
+        is_due: impl Fn(&Source) -> bool,
+    ) -> Vec<(usize, ReadError)> {
+        let mut lookups = Vec::new();
+        for (position, source) in self.all.iter_mut().enumerate().filter(|it| is_due(it.1)) {
+            lookups
+                .push(async move { source.place(ids, feed).await.err().map(|it| (position, it)) });
         }
+        let failures: Vec<_> =
+            stream::iter(lookups).buffered(PLACE_LOOKUPS_AT_ONCE.get()).collect().await;
+        failures.into_iter().flatten().collect()
+    }
+
+    /// Waits until a source may have unread events, has failed, or must be placed. Cancel-safe.
+    pub async fn changed(&self, feed: &WatchAll) {
+        let [source] = self.all.as_slice() else {
+            let is_changed = |feed: &WatchAll| {
+                self.is_behind(|partition| feed.watermark(partition)) || self.needs_place(feed)
+            };
+            return feed.until(is_changed).await;
+        };
+        // A single source does not wake for the commits of other partitions.
+        let notes = async {
+            match source.unplaced.filter(|_| !source.is_cut) {
+                Some(Unplaced { notes, seen: Some(seen), .. }) => {
+                    _ = feed.only(notes).past(seen).await
+                }
+                Some(Unplaced { seen: None, .. }) => {}
+                None => std::future::pending().await,
+            }
+        };
+        let events = feed.only(source.partition);
+        tokio::select! {
+            biased; // the order does not matter: the caller checks both
+            _ = events.past(source.seen) => {}
+            () = notes => {}
+        }
+    }
+}
+
+impl Source {
+    /// Moves an unplaced stream to the partition that has it or has claimed it.
+    ///
+    /// # Errors
+    /// As [`Ids::locate`]. The call can be repeated.
+    pub async fn place(&mut self, ids: &Ids<'_>, feed: &WatchAll) -> Result<(), ReadError> {
+        let (Some(unplaced), Subject::Stream(id)) = (self.unplaced, &self.subject) else {
+            return Ok(());
+        };
+        let seen = Some(feed.watermark(unplaced.notes));
+        // Any stream that is created after the first lookup gets a pointer.
+        let location = match unplaced.seen {
+            None => ids.locate(id, unplaced.home).await?,
+            Some(_) => ids.locate_with(id, unplaced.home, false).await?,
+        };
+        self.unplaced = (!location.exists).then_some(Unplaced { seen, ..unplaced });
+        if std::mem::replace(&mut self.partition, location.partition) != location.partition {
+            self.seen = 0;
+        }
+        Ok(())
     }
 }
 
@@ -267,7 +381,6 @@ mod tests {
     fn source_starting_at_a_future_sequence_is_read_once_that_sequence_commits() {
         let mut sources = Sources::new(vec![partition(0, 5)]);
         assert!(sources.next_behind(|_| 5).is_none());
-        assert_eq!(sources.only(), Some((PartitionId::new(0), 5)));
         assert_eq!(sources.next_behind(|_| 6).unwrap().next, 5);
     }
 

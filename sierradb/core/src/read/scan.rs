@@ -272,7 +272,7 @@ fn add_context(error: ReadError, source: ScanSource<'_>, position: u64) -> ReadE
         | ReadError::Unsettled { .. }
         | ReadError::Trimmed { .. }
         | ReadError::PassedTrimmed { .. }
-        | ReadError::TwoStreams { .. }
+        | ReadError::AmbiguousId { .. }
         | ReadError::Closed => error,
     }
 }

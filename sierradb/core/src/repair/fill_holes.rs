@@ -134,6 +134,7 @@ pub async fn accept_hole(io: &Io, dir: &Path, accepted: &HoleLoss) -> Result<(),
     if case.loss() != *accepted {
         return Err(RepairError::Changed);
     }
+    Manifest::mark_lost_pointers(io, dir).await?;
     let (_, ending) = case.preserve_removals(io, &manifest).await?;
     if case.segments.is_empty() {
         create_dirs(io, &case.dir).await?; // the bucket's directory may be missing too

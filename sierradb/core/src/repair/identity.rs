@@ -12,12 +12,13 @@ use crate::directory::state_file::{LoadedState, StateFile};
 use crate::segment::tolerant_read::OnUnreadable;
 
 /// Durably gives the database in `dir` a new [id](crate::Database::identity) and returns that id. Use it when the
-/// database may reuse sequences that clients have already seen.
+/// database may reuse sequences that clients have already seen. It may then also lack pointers.
 ///
 /// # Errors
 /// Fails with a [`RepairError`]. The call can be retried.
 pub async fn renew_identity(io: &Io, dir: &Path) -> Result<Uuid, RepairError> {
     let _lock = lock(io, dir).await?;
+    Manifest::mark_lost_pointers(io, dir).await?;
     let old = Manifest::load(io, dir).await?;
     let old = old.ok_or_else(|| RepairError::NoDatabase { dir: dir.to_owned() })?;
     let Manifest { database_uuid, incarnation, .. } = Manifest::create(io, &old.to_options());

@@ -144,6 +144,7 @@ pub async fn accept_tail_loss(io: &Io, dir: &Path, accepted: &TailLoss) -> Resul
         let (dir, voters) = (dir.to_owned(), state.members.voters.len());
         return Err(OpenError::Clustered { dir, bucket_id, voters }.into());
     }
+    Manifest::mark_lost_pointers(io, dir).await?;
     truncate_log(io, dir, &case).await?;
     Ok(log_ends::remove_bucket(io, dir, accepted.bucket_id).await?)
 }

@@ -31,7 +31,6 @@ use crate::base::event::{
 };
 use crate::base::features::Feature;
 use crate::base::feed::{Watch, WatchAll};
-use crate::base::id::default_partition_key;
 use crate::base::options::DatabaseOptions;
 use crate::base::stats::{DamagedPlace, IndexStats, ScrubStats, Stats, StreamCacheStats};
 use crate::base::transaction::{Arrival, EventData, EventDraft, Transaction};
@@ -69,9 +68,11 @@ impl Database {
 
     fn open_os(dir: &Path, options: DatabaseOptions) -> Result<Self, OpenError> {
         let dir = dir.to_owned();
-        sierradb_io::os::wait(
-            async move { Ok(Engine::open_with(Io::os(), &dir, options).await?.0) },
-        )
+        sierradb_io::os::wait(async move {
+            let engine = Engine::open_with(Io::os(), &dir, options).await?;
+            engine.guard_stream_ids();
+            Ok(engine.0)
+        })
     }
 
     /// Appends one event to a stream, whatever the stream's version, and creates the stream if needed. The event is on
@@ -101,56 +102,41 @@ impl Database {
         expected: ExpectedVersion,
         events: impl IntoIterator<Item = EventData>,
     ) -> Result<AppendResult, AppendError> {
-        let key = match self.key_rule() {
-            KeyRule::WholeName => None,
-            _ => Some(Box::pin(self.stream_key(stream_id)).await.map_err(AppendError::Read)?),
-        };
-        let io = &self.store.io;
-        self.begin_append(Transaction::for_stream(io, stream_id, key, expected, events)?).await
+        let (io, rule) = (&self.store.io, self.key_rule());
+        let transaction = Transaction::for_stream(io, stream_id, rule, expected, events)?;
+        match self.begin_append(transaction).await {
+            Err(AppendError::Misplaced { transaction, .. }) => {
+                let key = Box::pin(self.stream_key(stream_id)).await.map_err(AppendError::Read)?;
+                self.begin_append(transaction.with_key(key, None)).await
+            }
+            result => result,
+        }
     }
 
-    /// Returns the partition key with which [`Database::append`] and [`Database::load_stream`] address a stream.
-    ///
-    /// That is the key of the database's [key rule](Database::key_rule), as with an `EAPPEND` without options. But a
-    /// stream that exists only under the [hash of its whole id](crate::id::default_partition_key) keeps that key.
+    /// Returns the partition key of a stream. If the stream does not exist, that is the key which [`Database::append`]
+    /// would give it: the default of the database's [key rule](Database::key_rule).
     ///
     /// # Errors
-    /// [`ReadError::TwoStreams`] if the stream exists under both keys, or another [`ReadError`] if a read fails.
+    /// [`ReadError::AmbiguousId`] if an older release has given the id to several streams, or another [`ReadError`] if a
+    /// read fails.
     pub async fn stream_key(&self, stream_id: &StreamId) -> Result<Uuid, ReadError> {
-        let (rule, name) = (self.key_rule(), stream_id.as_bytes());
-        let rule_key = rule.key_of(name);
-        if rule.text(name) == name {
-            return Ok(rule_key);
-        }
-        let whole_name_key = default_partition_key(name);
-        if !self.has_stream(stream_id, whole_name_key).await? {
-            Ok(rule_key)
-        } else if self.has_stream(stream_id, rule_key).await? {
-            Err(ReadError::TwoStreams { stream_id: stream_id.clone(), rule_key, whole_name_key })
-        } else {
-            Ok(whole_name_key)
-        }
-    }
-
-    /// Whether the stream exists under `key`, even if all of its events are trimmed.
-    async fn has_stream(&self, stream_id: &StreamId, key: Uuid) -> Result<bool, ReadError> {
-        let partition = self.partition_of_key(key);
-        let Some(last) = self.stream_version(partition, stream_id).await? else { return Ok(false) };
-        let all = Self { showing: ReadMode::WithTrimmed, ..self.clone() };
-        let page = all.read_stream(partition, stream_id, ReadRange::from(last, 1)).await?;
-        Ok(page.events.first().is_some_and(|event| event.partition_key == key))
+        Engine(self.clone()).ids().key_of(stream_id).await
     }
 
     /// Reads a whole stream into memory, oldest event first. A stream that does not exist has no events.
     ///
-    /// This looks under [`Database::stream_key`], where [`Database::append`] writes. Use [`Database::read_stream`] for
-    /// a stream with a custom key, or to read a long stream in pages.
+    /// It finds the stream whatever its key. Use [`Database::read_stream`] to read a long stream in pages.
     ///
     /// # Errors
     /// [`ReadError::Trimmed`] if a server has trimmed the stream, or another [`ReadError`] if any of its events cannot
     /// be read. A partial stream is never returned.
     pub async fn load_stream(&self, stream_id: &StreamId) -> Result<Vec<EventRecord>, ReadError> {
-        let partition = self.partition_of_key(self.stream_key(stream_id).await?);
+        let engine = Engine(self.clone());
+        let mut partition = engine.home_of(stream_id);
+        let is_here = engine.known_stream_len(partition, stream_id).is_some_and(|len| len > 0);
+        if engine.may_have_foreign_streams() && (!is_here || engine.may_have_ambiguous_ids()) {
+            partition = Box::pin(engine.ids().locate(stream_id, partition)).await?.partition;
+        }
         let mut end = 0;
         if self.store.feed.features().contains(Feature::Trim) {
             end = self.stream_version(partition, stream_id).await?.map_or(0, |last| last + 1);
@@ -178,8 +164,8 @@ impl Database {
     /// [`AppendResult::duplicate`] set.
     ///
     /// # Errors
-    /// [`AppendError`]. After [`AppendError::OutcomeUnknown`] the events may or may not be stored. Under the key rule
-    /// `single`, a new stream with another key than the rule's gets [`AppendError::KeyMismatch`].
+    /// [`AppendError`]. After [`AppendError::OutcomeUnknown`] the events may or may not be stored. A stream that exists
+    /// with another key gets [`AppendError::KeyMismatch`], and so does a new one whose tenant or key rule `single` has another.
     pub async fn append_events(
         &self,
         transaction: Transaction,
@@ -192,8 +178,12 @@ impl Database {
 
     /// Refuses to create a stream that the conditions and appends of a server with the key rule `single` would miss.
     async fn check_single_key(&self, transaction: &Transaction) -> Result<(), AppendError> {
-        let (expected, got) = (KeyRule::Single.key_of(b""), transaction.partition_key);
-        for EventDraft { stream_id, .. } in transaction.events.iter().filter(|_| got != expected) {
+        let got = transaction.partition_key;
+        for EventDraft { stream_id, .. } in &transaction.events {
+            let expected = KeyRule::Single.key_of(stream_id.as_bytes());
+            if got == expected {
+                continue;
+            }
             let version = self.stream_version(self.partition_of_key(got), stream_id).await;
             if version.map_err(AppendError::Read)?.is_none() {
                 let stream_id = stream_id.clone();

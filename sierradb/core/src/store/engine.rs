@@ -12,6 +12,7 @@ use crate::append::waiters::PendingAppend;
 use crate::base::error::{OpenError, ReadError};
 use crate::base::event::{EventRecord, EventVisitor, ReadRange};
 use crate::base::options::DatabaseOptions;
+use crate::base::pointer::IdResolver;
 use crate::base::transaction::{Arrival, Transaction};
 use crate::directory::manifest::Manifest;
 use crate::read::from_cache::{self, Immediate};
@@ -33,7 +34,7 @@ impl Deref for Engine {
 }
 
 impl Engine {
-    pub(super) fn from_store(store: Arc<Store>) -> Self {
+    pub(crate) fn from_store(store: Arc<Store>) -> Self {
         Self(Database { store, sees_notes: false, showing: ReadMode::Visible })
     }
 
@@ -199,6 +200,12 @@ impl Engine {
         arrival: Arrival,
     ) -> PendingAppend {
         self.submit_append(transaction, Some(arrival), Some(term))
+    }
+
+    /// Makes a cluster node answer the [`IdRequest`](crate::internal::IdRequest)s of its buckets. Call it once, before any
+    /// replica leads.
+    pub fn set_id_resolver(&self, resolver: Box<dyn IdResolver>) {
+        drop(self.store.feed.id_resolver.set(resolver));
     }
 
     /// Records that another node has the events of a partition before `next_sequence`, and wakes the local subscribers.

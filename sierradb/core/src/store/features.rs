@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sierradb_io::Io;
+use sierradb_io::{DiskErrorKind, Io};
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId};
 
 use super::database::Database;
@@ -19,6 +19,7 @@ use super::{Store, on_own_thread};
 use crate::base::error::{AppendError, OpenError, ReadError};
 use crate::base::event::{Direction, EventRecord, ReadRange};
 use crate::base::features::{Feature, Features};
+use crate::base::limits::MAX_MANIFEST_BYTES;
 use crate::base::note::{self, NoteStream};
 use crate::base::options::DatabaseOptions;
 use crate::bucket::state::Bucket;
@@ -49,10 +50,17 @@ impl Store {
     /// # Errors
     /// [`OpenError::Format`] if the log enables a feature that this release does not support.
     pub(super) async fn recover_features(self: &Arc<Self>) -> Result<(), OpenError> {
+        let database = Engine::from_store(Arc::clone(self)).with_notes();
+        // The empty directory of a single server may be about to join a cluster with older streams.
+        if !self.is_standalone()
+            && !database.features().contains(Feature::Pointers)
+            && self.stats().buckets.iter().all(|it| it.events == 0)
+        {
+            database.change_features(|it| it.without(Feature::UniqueIds)).await?;
+        }
         if !self.has_notes() {
             return Ok(());
         }
-        let database = Engine::from_store(Arc::clone(self)).with_notes();
         let notes = database.local_feature_notes().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read which features are enabled; using those in the manifest");
             Vec::new()
@@ -155,7 +163,7 @@ impl Engine {
         let _turn = self.store.feature_lock.lock().await;
         if !self.is_recorded(feature).await? {
             let note = note::enabled(&self.store.io, feature, ExpectedVersion::Any);
-            self.append_events(note).await?;
+            self.begin_append(note).await?;
         }
         Ok(())
     }
@@ -206,14 +214,50 @@ impl Engine {
     /// # Errors
     /// [`OpenError`] if the manifest cannot be written.
     pub async fn require_features(&self, features: Features) -> Result<(), OpenError> {
+        self.change_features(|old| old.union(features)).await
+    }
+
+    /// Records in the manifest that a [`Backfill`](crate::internal::Backfill) has finished. This is durable on return.
+    ///
+    /// # Errors
+    /// [`OpenError`] if the manifest cannot be written.
+    pub async fn record_all_pointers(&self) -> Result<(), OpenError> {
+        self.change_features(|old| {
+            old.without(Feature::LostPointers).union(Feature::UniqueIds.into())
+        })
+        .await
+    }
+
+    /// Returns the error of an append for which the manifest could not be written.
+    pub(crate) fn manifest_error(&self, error: &OpenError) -> AppendError {
+        match error {
+            OpenError::Interrupted => AppendError::Closing,
+            OpenError::Disk(error) if error.kind == DiskErrorKind::NoSpace => {
+                let free_bytes = self.store.reserve.free_bytes();
+                AppendError::DiskFull {
+                    free_bytes,
+                    needed_bytes: free_bytes + MAX_MANIFEST_BYTES as u64,
+                }
+            }
+            error => {
+                let cause = format!("failed to write the manifest: {error}");
+                AppendError::ReadOnly { bucket_id: 0, cause }
+            }
+        }
+    }
+
+    async fn change_features(
+        &self,
+        change: impl Fn(Features) -> Features,
+    ) -> Result<(), OpenError> {
         let store = &self.store;
-        if self.features().union(features) == self.features() {
+        if change(self.features()) == self.features() {
             return Ok(());
         }
         // The mutex guard moves to the writing thread, which continues even if this future is dropped.
         let turn = Arc::clone(&store.manifest_lock).lock_owned().await;
-        let requires = self.features().union(features);
-        if requires == self.features() {
+        let (old, requires) = (self.features(), change(self.features()));
+        if requires == old {
             return Ok(());
         }
         let lock = store.dir_lock().ok_or(OpenError::Interrupted)?;
@@ -221,10 +265,12 @@ impl Engine {
         let (io, dir, feed) = (store.io.clone(), store.recovery.dir.clone(), store.feed.clone());
         let work = async move {
             manifest.store(&io, &dir).await?;
-            feed.add_features(requires);
-            tracing::info!(
-                "enabled the features: {requires}; older releases can no longer open this data directory"
-            );
+            feed.set_features(requires);
+            if old.union(requires) != old {
+                tracing::info!(
+                    "enabled the features: {requires}; older releases can no longer open this data directory"
+                );
+            }
             drop((turn, lock));
             Ok(())
         };

@@ -5,7 +5,9 @@ use std::path::Path;
 use sierradb_io::{DirLock, DiskErrorKind, Entry, Io};
 
 use crate::base::error::OpenError;
+use crate::base::features::Feature;
 use crate::base::limits::{LOCK_RETRY_INTERVAL, LOCK_TIMEOUT};
+use crate::base::note::count_with_hidden;
 use crate::base::options::DatabaseOptions;
 use crate::directory::data_dir::{self, BUCKETS_NAME, STAGING_NAME, bucket_dir, is_system_entry};
 use crate::directory::log_ends::{self, ENDS_NAME};
@@ -17,6 +19,7 @@ pub(super) async fn create_database(
     io: &Io,
     dir: &Path,
     options: &DatabaseOptions,
+    is_standalone: bool,
 ) -> Result<Manifest, OpenError> {
     let buckets = dir.join(BUCKETS_NAME);
     for entry in log_ends::list_dir(io, &buckets).await? {
@@ -44,7 +47,12 @@ pub(super) async fn create_database(
     }
     io.disk().sync_dir(&buckets).await?;
     io.disk().sync_dir(dir).await?;
-    let manifest = Manifest::create(io, options);
+    let mut manifest = Manifest::create(io, options);
+    // A new node may join a cluster with older streams.
+    let has_hidden = count_with_hidden(options.partition_count, options.bucket_count).is_some();
+    if is_standalone && has_hidden && options.partition_count > 1 {
+        manifest.requires = Feature::UniqueIds.into();
+    }
     manifest.store(io, dir).await?;
     Ok(manifest)
 }

@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicBool;
 use sierradb_io::{DirLock, Io, Shutdown, Task, TaskName, site};
 
 use crate::append::admission::{Admission, AdmissionLimits};
+use crate::append::planner::ids::IdCheck;
 use crate::append::planner::{PlanStart, Planner};
 use crate::append::salts::SaltGenerator;
 use crate::base::feed::Feed;
 use crate::base::limits::{KEPT_HEADS, LOG_THREAD_NICE, MANY_BUCKETS_PER_WORKER};
+use crate::base::note;
 use crate::bucket::append_times::AppendTimes;
 use crate::bucket::open_buckets::{OpenBucket, OpenBuckets};
 use crate::bucket::state::Bucket;
@@ -75,7 +77,8 @@ impl BucketLauncher {
             released: Shutdown::new(),
         });
         let name = |role| TaskName { role, key: u64::from(id) };
-        let serve = bucket.clone().serve_waiting_appends(open.stop.clone());
+        let serve =
+            bucket.clone().serve_waiting_appends(self.settings.partition_count, open.stop.clone());
         let helper = Arc::new(io.spawner().spawn(name("bucket"), Box::pin(serve)));
         let running =
             BucketTasks { helper, writer: None, log: None, released: open.released.clone() };
@@ -109,6 +112,10 @@ impl BucketLauncher {
         if io.knob(site!("planner.salts"), 1, 0) > 0 {
             planner.salts = Some(SaltGenerator::new(io.clone(), Arc::clone(&self.feed)));
         }
+        let partition_count = settings.partition_count;
+        let hidden = note::count_with_hidden(partition_count, settings.bucket_count)
+            .and_then(|_| note::partition_of(id, partition_count));
+        planner.ids = Some(IdCheck { feed: Arc::clone(&self.feed), partition_count, hidden });
         let kept_heads = u64::try_from(KEPT_HEADS).unwrap_or(u64::MAX);
         planner.set_head_limit(io.knob(site!("planner.kept_heads"), kept_heads, 1));
 

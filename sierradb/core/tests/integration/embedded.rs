@@ -75,13 +75,14 @@ fn append_load_and_follow_use_the_key_rule_unless_the_stream_has_its_whole_name_
 }
 
 #[test]
-fn a_stream_id_that_exists_under_both_keys_is_an_error() {
+fn a_stream_id_takes_no_second_key() {
     let dir = tempfile::tempdir().unwrap();
     let db = open_with_rule(dir.path(), KeyRule::Braces, 32);
     let stream = StreamId::new("old-{7}").unwrap();
     wait(db.append(&stream, EventData::new("E", "x"))).unwrap();
-    wait(db.append_events(one("old-{7}", ExpectedVersion::Empty, b"y"))).unwrap();
-    assert_matches!(wait(db.load_stream(&stream)), Err(ReadError::TwoStreams { .. }));
+    let second = wait(db.append_events(one("old-{7}", ExpectedVersion::Empty, b"y")));
+    assert_matches!(second, Err(AppendError::KeyMismatch { .. }));
+    assert_eq!(payloads(&db, &stream), ["x"]);
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod scattered_stream;
 mod scrub;
 mod search;
 mod stopped;
+mod stream_ids;
 mod successor;
 mod support;
 mod sync_offload;

@@ -57,7 +57,7 @@ async fn notes(db: &Engine) -> Vec<EventRecord> {
 /// only one stream with `events` events.
 async fn assert_hidden(db: &Engine, note: &EventRecord, events: u64) {
     assert_eq!(notes(db).await, std::slice::from_ref(note));
-    assert_eq!(db.features().to_string(), "notes order");
+    assert_eq!(db.features().without(Feature::UniqueIds).to_string(), "notes order");
     assert_eq!(db.read_event(note.event_id).await.unwrap(), None);
     assert!(db.locate_events(note.event_id).await.unwrap().is_empty());
     let (all, stream) = (ReadRange::from(0, 10), NoteStream::Features.id());
@@ -79,7 +79,7 @@ fn text_of(host: &SimHost, path: &str) -> String {
 }
 
 fn requires_order(host: &SimHost, path: &str) -> bool {
-    text_of(host, path).contains("\nrequires = notes order\n")
+    text_of(host, path).replace(" unique-ids", "").contains("\nrequires = notes order\n")
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn internal_log_records_are_rejected_until_their_feature_flag_is_enabled() {
         let db = open(&io, DIR).await.unwrap();
         let early = note::enabled(&io, Feature::Order, ExpectedVersion::Empty);
         db.append_events(early).await.unwrap_err();
-        assert!(text_of(&host, MANIFEST).contains("\nrequires =\n"));
+        assert!(text_of(&host, MANIFEST).contains("\nrequires = unique-ids\n"));
         let note = enable_order(&io, &db).await;
         db.append_events(one_event(note.partition_key, 1, 10)).await.unwrap();
         assert_hidden(&db, &note, 1).await;

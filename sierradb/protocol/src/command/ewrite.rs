@@ -37,6 +37,7 @@ pub(super) const SPEC: Spec = Spec {
     arguments: &[
         Argument::new("write_id", Kind::String),
         Argument::token("STRICT", "strict").optional(),
+        Argument::token("COPY", "copy").optional(),
         WITHPOSITION,
         Argument::option("AFTER", "position", Kind::String),
         Argument::new("key", Kind::OneOf(&[KEY_NAME, KEY_UUID])).optional(),
@@ -63,7 +64,7 @@ pub(super) const SPEC: Spec = Spec {
 
 /// The keywords that start a clause of an `EWRITE` request.
 pub(super) const CLAUSES: &[&str] =
-    &["STRICT", "WITHPOSITION", "AFTER", "KEY", "PARTITION_KEY", "CHECK", "EVENT"];
+    &["STRICT", "COPY", "WITHPOSITION", "AFTER", "KEY", "PARTITION_KEY", "CHECK", "EVENT"];
 
 /// The keywords that may follow an event name in an `EWRITE` request.
 const EVENT_OPTIONS: &[&str] =
@@ -85,6 +86,8 @@ pub struct EWrite {
     pub with_position: bool,
     /// A position that the positions of the events must follow.
     pub after: Option<Position>,
+    /// Whether the write copies streams of an older database, so that it may create a second stream with an id.
+    pub is_copy: bool,
 }
 
 /// One event of an [`EWrite`].
@@ -97,14 +100,22 @@ pub struct WriteEvent {
 }
 
 impl EWrite {
-    /// Creates a write without `WITHPOSITION` and `AFTER`.
+    /// Creates a write without `COPY`, `WITHPOSITION` and `AFTER`.
     pub fn new(
         write_id: Option<Bytes>,
         key: Option<Key>,
         conditions: Vec<Condition>,
         events: Vec<WriteEvent>,
     ) -> Self {
-        Self { write_id, key, conditions, events, with_position: false, after: None }
+        Self {
+            write_id,
+            key,
+            conditions,
+            events,
+            with_position: false,
+            after: None,
+            is_copy: false,
+        }
     }
 
     /// Returns whether the write is safe to retry, which is the case if it has a write id or every event has an event
@@ -129,6 +140,10 @@ impl EWrite {
                 b"STRICT" => {
                     write.check_option_order("STRICT")?;
                     set_flag_once(&mut has_strict, "STRICT")?;
+                }
+                b"COPY" => {
+                    write.check_option_order("COPY")?;
+                    set_flag_once(&mut write.is_copy, "COPY")?;
                 }
                 b"WITHPOSITION" => {
                     write.check_option_order("WITHPOSITION")?;
@@ -196,6 +211,7 @@ impl EWrite {
 
     pub(crate) fn encode(&self, words: &mut Words) {
         words.bytes(self.write_id.clone().unwrap_or(Bytes::from_static(b"*")));
+        words.flag("COPY", self.is_copy);
         words.flag("WITHPOSITION", self.with_position);
         words.option("AFTER", self.after);
         self.key.iter().for_each(|key| encode_key(key, words));

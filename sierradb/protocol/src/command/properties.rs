@@ -12,8 +12,8 @@ use uuid::Uuid;
 
 use crate::command::{
     Acl, AppendEvent, Auth, Channel, ClientCommand, Command, ConfigQuery, EBackup, ECluster,
-    EErasure, EGroup, ERetain, EWrite, EraseTarget, Latency, Memory, PubSub, ReadSources, SlowLog,
-    StreamSource,
+    EErasure, EGroup, ERetain, EStreamId, EWrite, EraseTarget, Latency, Memory, PubSub,
+    ReadSources, SlowLog, StreamSource,
 };
 use crate::{Filter, PartitionSelector, StreamId};
 
@@ -157,6 +157,13 @@ impl<'a> Properties<'a> {
                 Self { needs: READ_ALL, is_long_running: true, ..EXCLUSIVE }
             }
             Command::ETrim(it) => Self { is_audited: true, ..Self::removal(&it.stream_id) },
+            Command::EStreamId(EStreamId::Help) => EXCLUSIVE,
+            Command::EStreamId(EStreamId::List(_)) => {
+                Self { needs: READ_ALL, is_long_running: true, ..EXCLUSIVE }
+            }
+            Command::EStreamId(EStreamId::Choose(id, _)) => {
+                Self { is_audited: true, ..Self::removal(id) }
+            }
             Command::ERetain(it) => Self {
                 needs: it.prefix().map_or(Needs::Nothing, Needs::WritePrefix),
                 is_long_running: matches!(it, ERetain::DryRun(_) | ERetain::Undo(_)),

@@ -12,7 +12,7 @@ use crate::command::spec::{Argument, ArgumentKind as Kind, Flag, Spec};
 use crate::command::table::Command;
 use crate::command::words::{Encode, Words};
 use crate::glob::{glob_begins, glob_matches_exactly};
-use crate::id::{default_partition_key, parse_uuid};
+use crate::id::parse_uuid;
 use crate::parse_error::ParseError;
 use crate::partition::PartitionSelector;
 use crate::quote::Quoted;
@@ -137,8 +137,8 @@ pub struct Pattern {
 /// The source of a channel's events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Topic {
-    /// A stream and its partition key.
-    Stream(StreamId, Uuid),
+    /// A stream, and its partition key if the channel names one.
+    Stream(StreamId, Option<Uuid>),
     /// A partition.
     Partition(PartitionSelector),
     /// All events.
@@ -183,7 +183,6 @@ impl Channel {
                 match (rest.strip_prefix(b"stream:"), rest.strip_prefix(b"partition:")) {
                     (Some(id), _) => {
                         let id = StreamId::from_bytes(Bytes::copy_from_slice(id)).ok()?;
-                        let key = key.unwrap_or_else(|| default_partition_key(id.as_bytes()));
                         Topic::Stream(id, key)
                     }
                     (None, Some(partition)) if key.is_none() => {
@@ -291,9 +290,7 @@ mod tests {
 
     #[test]
     fn channel_names_parse_to_a_stream_a_partition_or_all_events() {
-        let stream = |id: &str| {
-            Topic::Stream(StreamId::new(id).unwrap(), default_partition_key(id.as_bytes()))
-        };
+        let stream = |id: &str| Topic::Stream(StreamId::new(id).unwrap(), None);
         assert_eq!(channel("es:stream:user-123").topic, stream("user-123"));
         assert_eq!(channel("es:partition:7").topic, Topic::Partition(7.into()));
         assert_eq!(channel("es:all").topic, Topic::All);
@@ -301,7 +298,7 @@ mod tests {
         assert_eq!(channel("es:stream:a?b=c?from=latest").topic, stream("a?b=c"));
         let key = Uuid::parse_str(KEY).unwrap();
         let with_key = channel(&format!("es:stream:a?partition_key={KEY}"));
-        assert_eq!(with_key.topic, Topic::Stream(StreamId::new("a").unwrap(), key));
+        assert_eq!(with_key.topic, Topic::Stream(StreamId::new("a").unwrap(), Some(key)));
     }
 
     #[test]

@@ -35,6 +35,7 @@ use crate::command::eretain::{self, ERetain};
 use crate::command::escan::{self, EScan};
 use crate::command::eseek::{self, ESeek};
 use crate::command::esinfo::{self, ESInfo};
+use crate::command::estreamid::{self, EStreamId};
 use crate::command::estreams::{self, EStreams};
 use crate::command::esub::{self, ESub};
 use crate::command::esver::{self, ESVer};
@@ -144,6 +145,8 @@ commands! {
     ESeek(ESeek) = eseek::SPEC;
     /// Describe a stream.
     ESInfo(ESInfo) = esinfo::SPEC;
+    /// `ESTREAMID`
+    EStreamId(EStreamId) = estreamid::SPEC;
     /// List streams.
     EStreams(EStreams) = estreams::SPEC;
     /// Subscribe to streams.

@@ -4,7 +4,7 @@ use sierradb::internal::Feature;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb::{AppendError, InvalidTransaction, ReadError};
 use sierradb_cluster::EnableError;
-use sierradb_protocol::{PartitionId, Refusal};
+use sierradb_protocol::{PartitionId, Quoted, Refusal};
 
 pub(crate) fn append_refusal(error: AppendError) -> Refusal {
     match error {
@@ -75,6 +75,9 @@ pub(crate) fn read_refusal(error: ReadError) -> Refusal {
         ReadError::NoLeader { .. } => Refusal::PartitionUnavailable,
         ReadError::Unsettled { bucket_id, cause } => {
             Refusal::OrderUnsettled { bucket: bucket_id, cause }
+        }
+        ReadError::AmbiguousId { stream_id, key } => {
+            Refusal::AmbiguousId { stream_id: Quoted::new(stream_id.as_bytes()), key }
         }
         ReadError::Damaged { .. } => Refusal::Read { cause: error.to_string() },
         other => internal(&other.to_string()),

@@ -147,9 +147,6 @@ sierradb_io::knobs! {
     /// The bytes of events that `EWRITTEN` reads at once. A larger write takes several reads.
     WRITTEN_PAGE_BYTES: usize = 1 << 20, least 256;
 
-    /// The number of streams that a strict write looks up at once. Further streams wait for these.
-    STRICT_LOOKUPS: usize = 16, least 1;
-
     /// Maximum appends in an `import` batch. A batch completes before the next one starts.
     IMPORT_BATCH_APPENDS: usize = 8_192, least 3;
 

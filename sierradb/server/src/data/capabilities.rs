@@ -17,7 +17,11 @@ pub(crate) async fn enable_in_cluster(io: &Io, node: &Node) {
 
 /// Each founder of a new cluster calls this before it serves clients, because all nodes are up at that moment.
 pub(super) async fn enable_in_new_cluster(io: &Io, node: &Node) {
-    let step = retry_step(io, node, FIRST_CAPABILITIES_PAUSE);
+    let step = async {
+        if retry_step(io, node, FIRST_CAPABILITIES_PAUSE).await {
+            node.complete_pointers().await;
+        }
+    };
     if io.timeout(FIRST_CAPABILITIES_WAIT, step).await.is_none() {
         tracing::warn!(
             "failed to enable the feature flags of this new cluster; retrying. Groups, ordered reads, erasures and trims fail until all nodes are up"
@@ -25,8 +29,13 @@ pub(super) async fn enable_in_new_cluster(io: &Io, node: &Node) {
     }
 }
 
-async fn retry_step(io: &Io, node: &Node, pause: Duration) {
-    while node.enable_capabilities().await.is_err_and(|it| it != EnableError::TooManyPartitions) {
-        io.sleep(pause).await;
+/// Returns false if the database has no room for notes.
+async fn retry_step(io: &Io, node: &Node, pause: Duration) -> bool {
+    loop {
+        match node.enable_capabilities().await {
+            Ok(()) => return true,
+            Err(EnableError::TooManyPartitions) => return false,
+            Err(_) => io.sleep(pause).await,
+        }
     }
 }

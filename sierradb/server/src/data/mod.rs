@@ -15,4 +15,5 @@ pub(crate) mod node_key;
 pub(crate) mod positions;
 
 pub(crate) mod store;
+pub(crate) mod stream_ids;
 pub(crate) mod transaction_search;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use sierradb::internal::{Source, Sources, Subject};
-use sierradb::{EventBatch, EventRecord, Matches, ReadError, ReadRange, Search, WatchAll};
+use sierradb::{EventBatch, EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_cluster::BucketWatch;
 use sierradb_io::mutant;
 use sierradb_protocol::PartitionId;
@@ -128,20 +129,7 @@ pub(crate) async fn read_unfiltered(
 
 /// Makes this node learn of new events in `sources` for as long as the result is kept.
 pub(crate) fn watch_sources<'a>(database: &'a Store, sources: &Sources) -> Option<BucketWatch<'a>> {
-    database.node().map(|node| node.watch_partitions(sources.iter().map(|it| it.partition)))
-}
-
-/// Waits until one of `sources` may have something to read. The caller must [`watch_sources`] them.
-pub(crate) async fn wait_for_events(
-    database: &Store,
-    sources: &Sources,
-    feed: &WatchAll,
-) -> Result<(), ReadError> {
-    match sources.only() {
-        Some((partition, seen)) => drop(database.local().watch(partition)?.past(seen).await),
-        None => feed.until(|feed| sources.is_behind(|partition| feed.watermark(partition))).await,
-    }
-    Ok(())
+    database.node().map(|node| node.watch_partitions(sources.iter().flat_map(Source::watched)))
 }
 
 /// Waits up to `left` for new events in `sources`. Returns false on timeout or shutdown.
@@ -149,18 +137,18 @@ pub(super) async fn wait_with_timeout(
     reader: &ReadContext,
     sources: &Sources,
     left: Duration,
-) -> Result<bool, ReadError> {
+) -> bool {
     let feed = reader.database.local().watch_all();
     let _watch = watch_sources(&reader.database, sources);
-    let news = wait_for_events(&reader.database, sources, &feed);
+    let news = sources.changed(&feed);
     tokio::select! {
         biased; // check for shutdown first, so that blocked clients get a reply
-        () = reader.stopping.cancelled() => Ok(false),
-        found = async {
+        () = reader.stopping.cancelled() => false,
+        is_found = async {
             match left {
-                Duration::MAX => Some(news.await),
-                left => reader.io.timeout(left, news).await,
+                Duration::MAX => news.map(|()| true).await,
+                left => reader.io.timeout(left, news).await.is_some(),
             }
-        } => found.transpose().map(|found| found.is_some()),
+        } => is_found,
     }
 }

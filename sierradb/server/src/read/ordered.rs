@@ -165,7 +165,7 @@ impl OrderedRead<'_> {
         if !has_moved && (has_more || sources.is_behind(|partition| feed.watermark(partition))) {
             reader.io.sleep(ORDERED_RETRY_PAUSE.min(left)).await;
         }
-        wait_with_timeout(reader, sources, left).await
+        Ok(wait_with_timeout(reader, sources, left).await)
     }
 
     /// Writes events to `page` until it is full, the merge ends, or the search time is used up.

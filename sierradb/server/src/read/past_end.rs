@@ -10,6 +10,7 @@ use sierradb::internal::{Source, Subject};
 use crate::data::store::Store;
 use crate::read::batch::read_unfiltered;
 use crate::read::concurrent::run_lookups;
+use crate::read::start_positions::find_end;
 
 /// A stream or partition that ends before the position from which the client asked to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,18 +63,19 @@ async fn check_source(
         Subject::Stream(id) => next_position(database.local().stream_version(partition, id).await),
         Subject::Partition => Ok(database.watermark(partition)),
     };
+    let (current, mut source) = (database.linearizable(), source.clone());
     let end = match (here, database.node()) {
         (Ok(end), _) if end >= next => return Ok(None),
-        (end, None) => end?,
-        (_, Some(_)) => database.linearizable().next_position(partition, &source.subject).await?,
+        (end, None) if !source.is_unplaced() => end?,
+        _ => Box::pin(find_end(&current, &mut source)).await?,
     };
     if end >= next {
         return Ok(None);
     }
     // Corruption can make the stream or partition look shorter than it is. In that case this probe read fails, so the
     // position is not reported as being beyond the end.
-    read_unfiltered(database, source, 1, 1).await?;
-    Ok(Some(StartPastEnd { name: source_name(source), end, next }))
+    read_unfiltered(database, &source, 1, 1).await?;
+    Ok(Some(StartPastEnd { name: source_name(&source), end, next }))
 }
 
 fn next_position(last: Result<Option<u64>, ReadError>) -> Result<u64, ReadError> {

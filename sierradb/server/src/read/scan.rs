@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 use sierradb::internal::{Immediate, Subject};
 use sierradb::{Direction, EventRef, EventVisitor, ReadError, ReadRange, Visited};
+use sierradb_cluster::Recency;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::reply::{PageHead, write_scan_ahead};
 use sierradb_protocol::{FieldList, PartitionId, Sink, StreamId};
@@ -13,8 +14,9 @@ use super::plan::ReadContext;
 use crate::base::event_view::view_borrowed;
 use crate::base::knobs::SCAN_ROOM_MAX_BYTES;
 use crate::data::store::Store;
+use crate::data::stream_ids::Place;
 use crate::read::page::encode_reply;
-use crate::read::past_end::{self, StartPastEnd};
+use crate::read::past_end::{self};
 use crate::read::reply_budget::ReplyBudget;
 
 /// Bytes reserved for the reply header, which is known only after the events are written.
@@ -27,14 +29,15 @@ const EVENT_OVERHEAD_BYTES: usize = 256;
 const NOTHING_SEEN: Range<u64> = Range { start: u64::MAX, end: 0 };
 
 pub(crate) enum Source {
-    Stream(PartitionId, StreamId),
+    Stream(Place, StreamId),
     Partition(PartitionId),
 }
 
 impl Source {
     pub(crate) fn partition(&self) -> PartitionId {
         match self {
-            Self::Stream(partition, _) | Self::Partition(partition) => *partition,
+            Self::Stream(place, _) => place.partition(),
+            Self::Partition(partition) => *partition,
         }
     }
 
@@ -43,13 +46,6 @@ impl Source {
             Self::Stream(_, id) => Subject::Stream(id.clone()),
             Self::Partition(_) => Subject::Partition,
         }
-    }
-
-    /// If `start` is greater than the position of the next event to be appended, returns where the stream or partition
-    /// ends.
-    async fn check_past_end(&self, database: &Store, start: u64) -> Option<StartPastEnd> {
-        let source = sierradb::internal::Source::new(self.partition(), self.subject(), start);
-        past_end::find(database, std::iter::once(&source)).await.pop()
     }
 }
 
@@ -66,8 +62,8 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// Returns the position after the last event of the source, whether or not that event is trimmed.
-    async fn end_position(&self) -> Result<u64, ReadError> {
-        let (partition, subject) = (self.source.partition(), self.source.subject());
+    async fn end_position(&self, partition: PartitionId) -> Result<u64, ReadError> {
+        let subject = self.source.subject();
         match self.database.next_position(partition, &subject).await {
             // Corruption hides the partition's true end. Use the local watermark, so that the events before the
             // corruption can still be read.
@@ -80,6 +76,37 @@ impl Scan {
 
     /// Runs the scan, encoding the reply as events are read.
     pub(crate) async fn run(&self, meter: &mut ReplyBudget) -> Result<BytesMut, ReadError> {
+        let Self { database, source, range, dialect, .. } = self;
+        let (began, mut place) = match source {
+            Source::Stream(place, id) => (database.now(), database.first_place(*place, id).await?),
+            Source::Partition(partition) => (Recency::Known, Place::Keyed(*partition)),
+        };
+        let bytes = loop {
+            let (bytes, is_empty) = self.read_in(place.partition(), meter).await?;
+            let found = match source {
+                _ if !is_empty => return Ok(bytes),
+                Source::Stream(_, id) => database.find_after_miss(place, id, began).await?,
+                Source::Partition(_) => None,
+            };
+            let Some(partition) = found else { break bytes };
+            place = Place::Keyed(partition);
+        };
+        let start =
+            sierradb::internal::Source::new(place.partition(), source.subject(), range.start);
+        if range.start <= range.end
+            && let Some(ahead) = past_end::find(database, std::iter::once(&start)).await.pop()
+        {
+            return Ok(encode_reply(*dialect, |sink| write_scan_ahead(sink, ahead.end)));
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the reply from `partition`, and whether the range has no events there.
+    async fn read_in(
+        &self,
+        partition: PartitionId,
+        meter: &mut ReplyBudget,
+    ) -> Result<(BytesMut, bool), ReadError> {
         let Self { database, source, range, fields, dialect } = self;
         let (range, dialect) = (*range, *dialect);
         let mut bytes = BytesMut::new();
@@ -92,17 +119,17 @@ impl Scan {
         let (mut needs_end, mut end) = (!is_stream && database.may_have_trims(), 0);
         let visited = loop {
             if needs_end {
-                end = Box::pin(self.end_position()).await?;
+                end = Box::pin(self.end_position(partition)).await?;
                 if is_stream && end <= range.start {
                     break Visited { events: 0, has_more: false };
                 }
             }
             let visited = match source {
-                Source::Stream(partition, stream_id) => {
-                    database.visit_stream(*partition, stream_id, range, &mut writer).await
+                Source::Stream(_, id) => {
+                    database.visit_stream(partition, id, range, &mut writer).await
                 }
-                Source::Partition(partition) => {
-                    database.visit_partition(*partition, range, &mut writer).await
+                Source::Partition(_) => {
+                    database.visit_partition(partition, range, &mut writer).await
                 }
             }?;
             let has_visible_end = is_stream && (visited.events > 0 || visited.has_more);
@@ -116,11 +143,7 @@ impl Scan {
         let trimmed = count_trimmed(range, end, writer.seen.clone(), &visited);
 
         writer.finish(&visited, trimmed);
-        let is_beyond = visited.events == 0 && !visited.has_more && range.start <= range.end;
-        if is_beyond && let Some(ahead) = source.check_past_end(database, range.start).await {
-            return Ok(encode_reply(dialect, |sink| write_scan_ahead(sink, ahead.end)));
-        }
-        Ok(bytes)
+        Ok((bytes, visited.events == 0 && !visited.has_more))
     }
 }
 
@@ -131,15 +154,15 @@ const UNCACHED_EVENT_WEIGHT: u64 = 4;
 /// Otherwise returns `Err` with an estimate of the scan's cost, in events.
 pub(crate) fn scan_from_cache(
     reader: &ReadContext,
-    partition: PartitionId,
+    place: Place,
     stream_id: &StreamId,
     range: ReadRange,
     fields: Option<FieldList>,
     dialect: Dialect,
     meter: &mut ReplyBudget,
 ) -> Result<BytesMut, u64> {
-    let most = range.max_events as u64;
-    if reader.database.node().is_some() {
+    let (most, partition) = (range.max_events as u64, place.partition());
+    if reader.database.node().is_some() || reader.database.local().may_have_ambiguous_ids() {
         // The local stream length is only an estimate, because this replica may lag. It is used only to choose the
         // thread that runs the scan.
         let len = reader.database.local().known_stream_len(partition, stream_id);
@@ -149,10 +172,13 @@ pub(crate) fn scan_from_cache(
     let mut bytes = BytesMut::new();
     let mut writer = ScanEncoder::new(&mut bytes, fields, dialect, true, meter);
     match reader.database.local().try_visit_stream(partition, stream_id, range, &mut writer) {
-        // Fall back to `Scan::run` for an empty result, because only that path counts trimmed events and reports a
-        // start position beyond the stream's end.
+        // Fall back to `Scan::run` for an empty result, because only that path follows pointers, counts trimmed events and
+        // reports a start position beyond the stream's end.
         Immediate::Done(visited)
-            if visited.events == 0 && (range.start > 0 || reader.database.may_have_trims()) =>
+            if visited.events == 0
+                && (range.start > 0
+                    || reader.database.may_have_trims()
+                    || reader.database.may_be_elsewhere(place, stream_id)) =>
         {
             Err(0)
         }

@@ -105,7 +105,16 @@ impl UnorderedRead<'_> {
         let _blocked = block_ms.map(|_| reader.metrics.track_blocked());
         let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
         let (is_search, mut is_first, mut ahead) = (plan.search.is_some(), true, Vec::new());
+        // This node may not have heard of the pointer of a stream yet.
+        if reader.database.local().may_have_foreign_streams()
+            && sources.iter().any(Source::is_unplaced)
+        {
+            Box::pin(place(reader, sources, Source::is_unplaced)).await;
+        }
         loop {
+            if sources.needs_place(&feed) {
+                Box::pin(place(reader, sources, |it| it.needs_place(&feed))).await;
+            }
             // A filtered read stops at the current watermarks. Otherwise a steady flow of non-matching events would
             // delay every reply by the full search time, and `has_more` would never be false.
             let fixed = sources.iter().filter(|_| is_search).map(|it| it.partition);
@@ -141,10 +150,7 @@ impl UnorderedRead<'_> {
             // The timeout covers only the wait. Cancelling a read would lose events, because reading advances the
             // positions.
             match time_left(io, wait, plan.received).filter(|_| is_empty && plan.count > 0) {
-                Some(left)
-                    if wait_with_timeout(reader, sources, left)
-                        .await
-                        .map_err(errors::read_refusal)? => {}
+                Some(left) if wait_with_timeout(reader, sources, left).await => {}
                 _ => return Ok((sources.is_behind(end_of), ahead)),
             }
         }
@@ -231,6 +237,20 @@ fn first_source(sources: &Sources) -> usize {
 /// Caps the `BLOCK` time of an `EREAD` whose position is beyond the next event. A `wait_ms` of 0 means unlimited.
 fn cap_block_ms(wait_ms: u64) -> u64 {
     if wait_ms == 0 { AHEAD_WAIT_MS } else { wait_ms.min(AHEAD_WAIT_MS) }
+}
+
+/// Places the streams that `is_due` selects, and cuts those whose lookup fails.
+async fn place(reader: &ReadContext, sources: &mut Sources, is_due: impl Fn(&Source) -> bool) {
+    let (database, before) =
+        (&reader.database, Vec::from_iter(sources.iter().map(|it| it.partition)));
+    let (ids, feed) = (database.ids(database.now()), database.local().watch_all());
+    for (position, error) in sources.place(&ids, &feed, |it| !it.is_cut() && is_due(it)).await {
+        sources.iter_mut().nth(position).into_iter().for_each(Source::cut);
+        sources.note_error(error);
+    }
+    if !sources.iter().map(|it| it.partition).eq(before) {
+        refresh_watermarks(reader, sources).await;
+    }
 }
 
 /// Updates the watermarks of `sources`, because a cluster node may not yet know of appends that other nodes have

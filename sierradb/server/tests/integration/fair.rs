@@ -3,11 +3,10 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use sierradb_protocol::{Quoted, Refusal, Value};
+use sierradb_protocol::Value;
 
 use crate::resp::text;
-use crate::simulated::{SimClient, error_text, simulate};
+use crate::simulated::{SimClient, simulate};
 use crate::wire::harness::LARGE_SEGMENTS;
 
 /// Encodes the start of an append whose payload has `len` bytes.
@@ -32,23 +31,6 @@ fn a_pipeline_of_scans_does_not_starve_other_connections() {
         let unsent = clients.split(' ').find_map(|it| it.strip_prefix("omem=")).unwrap();
         // The replies to all 200 scans would total 2.5 MB.
         assert!(unsent.parse::<usize>().unwrap() < 250_000, "{unsent} bytes of scans came first");
-    });
-}
-
-#[test]
-fn the_lookups_of_a_strict_write_do_not_starve_other_connections() {
-    simulate("append.strict_keys = false", async |server, mut writer| {
-        let mut other = server.connect().await;
-        other.succeed("EAPPEND z E").await;
-        let events: Vec<_> = (0..2_000).map(|nth| format!("EVENT s{nth} E")).collect();
-        // The last lookup refuses the write, which therefore never waits for a sync.
-        writer.raw(format!("EWRITE * STRICT KEY k {} EVENT z E\r\n", events.join(" "))).await;
-        for nth in 0..20 {
-            other.succeed("PING").await;
-            assert_eq!(writer.reply().now_or_never(), None, "after {nth} other requests");
-        }
-        let refusal = Refusal::SecondStream { stream_id: Quoted::new(b"z") };
-        assert_eq!(error_text(&writer.reply().await), format!("INVALIDARG {refusal}"));
     });
 }
 

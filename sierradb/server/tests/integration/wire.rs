@@ -52,6 +52,7 @@ mod retention_time;
 #[cfg(target_os = "linux")]
 mod s3;
 mod spellings;
+mod stream_ids;
 mod surroundings;
 mod table;
 mod threads;

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    Acl, Command, EErase, EGroup, Entry, EraseTarget, Memory, Pattern, ReadSources, StreamSource,
-    Topic,
+    Acl, Command, EErase, EGroup, EStreamId, Entry, EraseTarget, Memory, Pattern, ReadSources,
+    StreamSource, Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
 
@@ -12,7 +12,8 @@ use super::pattern::{Access, literal_prefix};
 use super::user::User;
 
 /// Commands that require read access to all streams, granted by the ACL pattern `*`.
-const NEED_ALL_STREAMS: [&str; 7] = [
+const NEED_ALL_STREAMS: [&str; 8] = [
+    "estreamid|list",
     "ebackup|moment",
     "ebackup|read",
     "eerasure|find",
@@ -104,6 +105,7 @@ fn stream_permissions(command: &Command) -> Vec<Permission> {
         Command::EErase(EErase { target: EraseTarget::Stream(id), .. }) => {
             vec![append(id)]
         }
+        Command::EStreamId(EStreamId::Choose(id, _)) => vec![append(id)],
         Command::ETrim(it) => vec![append(&it.stream_id)],
         Command::ERetain(it) => Vec::from_iter(it.prefix().map(|it| Permission::Rule(it.into()))),
         Command::EWrite(it) => {

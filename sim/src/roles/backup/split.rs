@@ -12,6 +12,7 @@ use super::catalog::{Catalog, Snapshot};
 use super::reference::{Frame, ReferenceLogs};
 use super::restore::database_options;
 use crate::history::SeenEvent;
+use crate::oracle::notes::is_pointer;
 use crate::reader::{LogReader, read_bucket_state, read_varint};
 use crate::roles::files::DirView;
 use crate::violation::{CheckResult, require};
@@ -57,7 +58,8 @@ pub(super) fn check_logs(
             log.frames_up_to(*events).filter(|it| it.is_note).flat_map(|it| &it.events).collect();
         let new: Vec<_> = notes.iter().flat_map(|it| &it.events).collect();
         let is_copied = |note: &SeenEvent| match (&*note.stream, &*note.name) {
-            (b"ticks" | b"progress", _) => false,
+            (b"ticks" | b"progress" | b"pointers", _) => false,
+            _ if is_pointer(note) => false,
             (b"removals", b"erased" | b"trimmed" | b"restored") => {
                 // A note that a repair has left without targets may name a partition of another bucket.
                 let part = |it: u64| it % u64::from(count) / u64::from(sizes.bucket_count);

@@ -173,15 +173,15 @@ impl Client<'_> {
     }
 
     /// Returns whether the append is safe to send: it must not create a stream under a partition key that other clients
-    /// do not expect.
+    /// do not expect. Nor may it follow a stream to its key, which the role `find` tests.
     pub(super) fn is_safe_append(&self, key: Uuid, events: &[AppendEvent]) -> bool {
-        let partition = PartitionId::of_key(key, self.world.partitions).get();
         events.iter().all(|event| {
-            let stream = (partition, event.stream_id.as_str().to_owned());
-            let is_own = stream.1.starts_with(&self.args.own_prefix());
-            let own_key = is_own.then(|| default_partition_key(stream.1.as_bytes()));
+            let id = &event.stream_id;
+            let default = default_partition_key(id.as_bytes());
+            let own_key = id.as_str().starts_with(&self.args.own_prefix()).then_some(default);
+            let stream = (Source::stream(self.world, id, None).partition, id.as_str().to_owned());
             own_key.or_else(|| self.world.keyspace.key_of(&stream)) == Some(key)
-                || self.world.ledger.borrow().version_floor(&stream) > 0
+                || key != default && self.world.ledger.borrow().version_floor(&stream) > 0
         })
     }
 
@@ -206,9 +206,6 @@ impl Client<'_> {
             return reply
                 .require_refusal(&key_of(write).err().ok_or_else(|| reply.format_violation())?);
         };
-        if self.is_refused_by_lookup(&append, reply.value)? {
-            return self.record_not_stored(pending.append.take());
-        }
         let Some(events) = self.check_outcome(pending, reply)? else { return Ok(()) };
         let repeated = reply.parse_field("repeated", Value::boolean)?;
         // Only a single server must report a first attempt as not `repeated`, because a cluster node may retry a write
@@ -221,29 +218,6 @@ impl Client<'_> {
         fields.push(("repeated", Value::Boolean(repeated)));
         reply.require("append", map(fields))?;
         append.to_conditional().check_stored(self.world)
-    }
-
-    /// Returns whether the lookup of a write, which precedes its other checks, explains `reply`.
-    fn is_refused_by_lookup(&self, append: &Append, reply: &Value) -> CheckResult<bool> {
-        let Value::Error { code, text } = reply else { return Ok(false) };
-        self.world.read_disks()?;
-        let written = append.events.iter().map(|it| &it.stream_id);
-        for id in written.chain(checked_streams(&append.conditions)) {
-            let key = default_partition_key(id.as_bytes());
-            if key == append.key {
-                continue;
-            }
-            let refusal = Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) };
-            if *reply == refusal_reply(&refusal) {
-                let first = Source::stream(self.world, id, None).event_at(self.world, 0);
-                return Ok(!append.attempt.was_stored
-                    && first.is_some_and(|it| it.partition_key == key.as_u128()));
-            }
-            if self.env.allows_read_error(*code, text, false)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Checks that the append's acknowledgement or rejection is correct. Returns the stored events, or `None` if the
@@ -327,36 +301,15 @@ impl Client<'_> {
                 return Some(Refusal::NoEventId);
             }
         }
-        let written = append.events.iter().map(|it| &it.stream_id);
-        if let Some(refusal) = self.strict_key_error(append.key, written) {
-            return Some(refusal);
-        }
         let (mut ids, mut given) =
             (BTreeSet::new(), append.events.iter().filter_map(|it| it.event_id));
         if let Some(event_id) = given.find(|id| !ids.insert(*id)) {
             return Some(Refusal::RepeatedEvent { event_id });
         }
-        let checked = checked_streams(&append.conditions);
-        if let Some(refusal) = self.strict_key_error(append.key, checked) {
-            return Some(refusal);
-        }
         let size_bytes = append.events.iter().map(|it| it.size_bytes() as u64).sum();
         let limit_bytes = self.transaction_limit();
         (size_bytes > limit_bytes)
             .then_some(Refusal::TransactionTooLarge { size_bytes, limit_bytes })
-    }
-
-    /// With `append.strict_keys`, returns the error for the first stream whose default key is not `got`.
-    fn strict_key_error<'s>(
-        &self,
-        got: Uuid,
-        streams: impl Iterator<Item = &'s StreamId>,
-    ) -> Option<Refusal> {
-        let mut keys =
-            streams.map(|it| (Quoted::new(it.as_bytes()), default_partition_key(it.as_bytes())));
-        let (stream_id, expected) =
-            keys.find(|it| it.1 != got && self.is_setting_on("append.strict_keys"))?;
-        Some(Refusal::ForeignKey { stream_id, expected, got })
     }
 
     /// Classifies the error reply to an append. Returns `None` if neither the stored events nor an injected fault can
@@ -390,7 +343,7 @@ impl Client<'_> {
             }
             ErrorCode::InvalidArg => {
                 let is_it = |stream_id: &StreamId| {
-                    let source = Source::stream(self.world, stream_id, Some(append.key));
+                    let source = Source::stream(self.world, stream_id, None);
                     let (first, got) = (source.event_at(self.world, 0), append.key);
                     match first.filter(|_| source.end(self.world, &pending.floors) > 0) {
                         Some(first) => {

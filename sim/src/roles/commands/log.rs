@@ -74,6 +74,7 @@ impl Source {
     }
 
     pub(super) fn stream(world: &Oracle, id: &StreamId, key: Option<Uuid>) -> Self {
+        let key = key.or_else(|| world.keyspace.key_of_id(id.as_str()));
         let key = key.unwrap_or_else(|| default_partition_key(id.as_bytes()));
         let partition = PartitionId::of_key(key, world.partitions).get();
         Self { partition, stream: Some(id.to_bytes()) }

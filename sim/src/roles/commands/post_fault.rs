@@ -18,10 +18,9 @@ const UPLOAD_BYTES: u64 = 512 << 20;
 const UPLOAD_TIMEOUT_MS: u64 = 10_000;
 
 /// Server settings that would break the other simulated clients.
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 4] = [
     ("append.strict_versioning", "true"),
     ("append.require_event_id", "true"),
-    ("append.strict_keys", "true"),
     ("network.default_protocol", "3"),
     ("network.reply_max_bytes", "400"),
 ];

@@ -1,8 +1,8 @@
-//! Checks replies to randomly generated `EERASE`, `EERASURE`, `ETRIM` and `ERETAIN` requests. These requests name only
+//! Checks replies to randomly generated `EERASE`, `EERASURE`, `ETRIM`, `ERETAIN` and `ESTREAMID` requests. These requests name only
 //! nonexistent events and streams, so they must remove nothing and enable no feature. The `forget` role tests actual
 //! removals.
 
-use sierradb_protocol::command::{Command, EErasure, ERetain};
+use sierradb_protocol::command::{Command, EErasure, ERetain, EStreamId};
 use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage};
 use sierradb_protocol::{ErrorCode, Value};
 
@@ -18,7 +18,12 @@ impl Client<'_> {
         reply: Reply<'_>,
     ) -> CheckResult {
         let is_right = match (command, reply.value) {
-            (Command::ERetain(ERetain::Help) | Command::EErasure(EErasure::Help), _) => {
+            (
+                Command::ERetain(ERetain::Help)
+                | Command::EErasure(EErasure::Help)
+                | Command::EStreamId(EStreamId::Help),
+                _,
+            ) => {
                 return self.check_unmodelled(pending, reply);
             }
             _ if self.is_error_excused(pending, reply)? => true,
@@ -47,6 +52,19 @@ impl Client<'_> {
             }
             (Command::ERetain(ERetain::List), value) => ListedRule::read_all(value)
                 .is_ok_and(|it| it.is_empty() || self.env.spec().has_removals()),
+            (Command::EStreamId(EStreamId::List(_)), _) => {
+                self.world.read_disks()?;
+                let disk_log = self.world.disk_log.borrow();
+                let is_double = |entry: &Value| {
+                    let id = match entry {
+                        Value::Map(fields) => fields.first().map(|it| &it.1),
+                        flat => flat.items().ok().and_then(|it| it.get(1)),
+                    };
+                    let id = id.and_then(|it| it.text().ok()).unwrap_or_default();
+                    disk_log.stream_ids.holders(id.as_bytes()).count() > 1
+                };
+                reply.parse_field("ids", Value::items)?.iter().all(is_double)
+            }
             (Command::EErasure(EErasure::Find { .. }), value) => {
                 TagPage::read(value).is_ok_and(|it| it.events.is_empty())
             }

@@ -317,9 +317,11 @@ impl Client<'_> {
             }
             Command::EWrite(it) => self.check_write(pending, it, reply),
             Command::EGroup(it) => self.check_group(pending, it, reply),
-            Command::EErase(_) | Command::EErasure(_) | Command::ETrim(_) | Command::ERetain(_) => {
-                self.check_removal(pending, command, reply)
-            }
+            Command::EErase(_)
+            | Command::EErasure(_)
+            | Command::ETrim(_)
+            | Command::ERetain(_)
+            | Command::EStreamId(_) => self.check_removal(pending, command, reply),
             Command::EBackup(EBackup::Done { database, .. }) => {
                 self.check_backup_report(*database, reply)
             }

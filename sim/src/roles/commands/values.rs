@@ -14,6 +14,7 @@ use super::{pick, to_usize};
 use crate::history::SeenEvent;
 use crate::roles::ActorEnv;
 use crate::roles::command_table::{ArgSource, CommandEntry};
+use crate::workload::keyspace::SHARED_STREAM;
 use crate::workload::payload::payload;
 
 /// Once the database has more events than this, generated requests avoid reading the whole log.
@@ -108,6 +109,7 @@ impl<'a> ArgGenerator<'a> {
             let number = u32::try_from(rng.below(16)).unwrap_or(0);
             let home = places.key_at(number);
             (self.key, self.streams) = (home.key, home.streams.clone());
+            self.streams.retain(|it| it != SHARED_STREAM);
             if rng.chance(1, 4) {
                 let (_, name) = places.single_event_stream(number, 0);
                 let long = "x".repeat(255 - name.len());
@@ -304,14 +306,17 @@ impl<'a> ArgGenerator<'a> {
     /// arguments.
     fn event_value(&mut self, rng: &mut Prng, entry: CommandEntry, name: &str) -> Option<String> {
         let is_append = matches!(entry.command.name, "EAPPEND" | "EMAPPEND" | "EWRITE");
-        let is_removal = matches!(entry.command.name, "EERASE" | "EERASURE" | "ETRIM" | "ERETAIN");
+        let is_removal =
+            matches!(entry.command.name, "EERASE" | "EERASURE" | "ESTREAMID" | "ETRIM" | "ERETAIN");
         Some(match name {
             "stream_id" | "prefix" | "tag" if is_removal => format!("{}/none", self.stream),
             "cursor" if is_removal => pick(rng, &["0", "0-3"]).to_owned(),
             "event_id" if is_removal => self.new_event_id(rng).to_string(),
             "name"
-                if !matches!(entry.command.name, "EREAD" | "ESUB" | "EWRITE" | "EWRITTEN")
-                    && !STREAM_KEY_COMMANDS.contains(&entry.command.name) =>
+                if !matches!(
+                    entry.command.name,
+                    "EREAD" | "ESTREAMID" | "ESUB" | "EWRITE" | "EWRITTEN"
+                ) && !STREAM_KEY_COMMANDS.contains(&entry.command.name) =>
             {
                 return None;
             }
@@ -441,6 +446,7 @@ impl ArgSource for ArgGenerator<'_> {
             // event.
             "metadata" if !self.has_event_id => true,
             "partition_key" | "stream_key" if self.needs_key() => rng.chance(19, 20),
+            "copy" => false, // it would create a second stream with an id
             "strict" | "version" | "filter" | "tag" | "text" | "event_name" => rng.chance(1, 3),
             "count" if self.has_many_events() => true,
             "key" => self.needs_key() || rng.chance(1, 2),

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::pick;
 use super::vocabulary::Vocabulary;
+use crate::roles::link::Link;
 use crate::roles::reply::{field, info_value};
 use crate::spec::RunSpec;
 use crate::violation::{CheckResult, require};
@@ -29,7 +30,7 @@ pub(super) async fn check_key_rule(
     machine: usize,
     rng: &mut Prng,
 ) -> CheckResult {
-    let (env, world) = (words.env, &words.env.ctx.world);
+    let env = words.env;
     let Some(mut link) = env.connect(machine).await else { return Ok(()) };
     let Some(info @ Value::Bulk(_)) = link.request_line("INFO server").await else { return Ok(()) };
     let rule = env.spec().key_rule_name();
@@ -37,35 +38,49 @@ pub(super) async fn check_key_rule(
     require(found.as_deref() == Some(rule), "keys", "rule", || {
         format!("n{} has the key rule {found:?}, not {rule}", machine + 1)
     })?;
-    for name in &words.random_key_group(rng).streams {
-        let key = default_key(env.spec(), name);
-        let stream = (PartitionId::of_key(key, world.partitions).get(), name.clone());
-        let (floor, since_ms) =
-            (world.ledger.borrow().version_floor(&stream), words.env.healthy_since_ms());
-        let last = floor.saturating_sub(1);
-        let lines = [
-            format!("ESVER {name}"),
-            format!("ESVER {name} KEY {name}"),
-            format!("ESINFO {name}"),
-            format!("ESCAN {name} + - KEY {name} COUNT 1"),
-            format!("ESCAN {name} + - COUNT 1"),
-            format!("EREAD STREAMS {name} FROM {last} COUNT 1"),
-        ];
-        let line = pick(rng, &lines);
-        let Some(reply) = link.request_line(&line).await else { return Ok(()) };
-        if let Value::Error { code, text } = &reply {
-            words.check_read_error(since_ms, *code, text)?;
-            continue;
-        }
-        world.read_disks()?;
-        let most =
-            world.disk_log.borrow().event_ids(stream.0, Some(&name.clone().into())).len() as u64;
-        require((floor..=most).contains(&reported_stream_len(&reply)), "keys", "stream", || {
-            let reply = format!("{reply:?}");
-            format!("{line} to n{} got {reply:.300}; it has {floor} to {most} events", machine + 1)
-        })?;
-        env.ctx.count("find: names");
+    let group = words.random_key_group(rng);
+    for name in &group.streams {
+        check_stream(words, &mut link, (group.partition, name), rng).await?;
     }
+    Ok(())
+}
+
+/// Reads the stream `name`, which is or will be in `partition`, without a key or with its default key.
+pub(super) async fn check_stream(
+    words: &Vocabulary<'_>,
+    link: &mut Link,
+    (mut partition, name): (u16, &str),
+    rng: &mut Prng,
+) -> CheckResult {
+    let (env, world, machine) = (words.env, &words.env.ctx.world, link.machine);
+    let mut option = String::new();
+    if rng.chance(1, 4) {
+        option = format!(" KEY {name}");
+        partition = PartitionId::of_key(default_key(env.spec(), name), world.partitions).get();
+    }
+    let stream = (partition, name.to_owned());
+    let (floor, since_ms) =
+        (world.ledger.borrow().version_floor(&stream), words.env.healthy_since_ms());
+    let last = floor.saturating_sub(1);
+    let lines = [
+        format!("ESVER {name}{option}"),
+        format!("ESINFO {name}{option}"),
+        format!("ESCAN {name} + -{option} COUNT 1"),
+        format!("EREAD STREAMS {name}{option} FROM {last} COUNT 1"),
+    ];
+    let line = pick(rng, &lines);
+    let Some(reply) = link.request_line(&line).await else { return Ok(()) };
+    if let Value::Error { code, text } = &reply {
+        return words.check_read_error(since_ms, *code, text);
+    }
+    world.read_disks()?;
+    let most =
+        world.disk_log.borrow().event_ids(stream.0, Some(&name.to_owned().into())).len() as u64;
+    require((floor..=most).contains(&reported_stream_len(&reply)), "keys", "stream", || {
+        let reply = format!("{reply:?}");
+        format!("{line} to n{} got {reply:.300}; it has {floor} to {most} events", machine + 1)
+    })?;
+    env.ctx.count("find: names");
     Ok(())
 }
 

@@ -266,3 +266,12 @@ pub(super) fn has_removals(directory: &Directory) -> bool {
     manifest_value::<String>(directory, "requires")
         .is_some_and(|it| it.contains("redaction") || it.contains("trim"))
 }
+
+/// Returns the manifest without the flags that tell whether the pointers are complete, which a repair changes.
+pub(super) fn without_pointer_state(directory: &Directory) -> Option<impl PartialEq + use<>> {
+    let mut manifest = decode(directory.bytes("manifest"))?;
+    let flags = manifest.remove("requires")?;
+    let flags =
+        flags.split_whitespace().filter(|it| !matches!(*it, "unique-ids" | "lost-pointers"));
+    Some((manifest, Vec::from_iter(flags.map(str::to_owned))))
+}

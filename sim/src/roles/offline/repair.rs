@@ -17,7 +17,7 @@ use sierradb_io::Io;
 use super::check::{ensure, ensure_eq, ensure_err, ensure_ok, violation};
 use super::corruption_case::{CorruptionCase, FrameOutcome};
 use super::directory::{Directory, bucket_file, clamped_slice, segment_file, used_len};
-use super::formats::{Frame, Log, ManifestSizes};
+use super::formats::{Frame, Log, ManifestSizes, without_pointer_state};
 use super::test_bench::{DIR, TestBench, dir};
 use super::{database, verify};
 use crate::history::SeenEvent;
@@ -172,7 +172,10 @@ fn check_files(
 ) -> CheckResult<Directory> {
     let (repaired, prefix) = (bench.snapshot(), bucket_file(operator.bucket, ""));
     if !operator.has_started_server {
-        let is_foreign = |name: &&str| !name.starts_with(&prefix) && !name.starts_with("ends");
+        let is_foreign = |name: &&str| match *name {
+            "manifest" => without_pointer_state(&repaired) != without_pointer_state(case.copy),
+            name => !name.starts_with(&prefix) && !name.starts_with("ends"),
+        };
         let changed = repaired.differences(case.copy).into_iter().find(is_foreign);
         ensure_eq("repair/other-file-changed", changed, None)?;
     }
@@ -235,8 +238,10 @@ fn check_events<'a>(
             it.name == LOST_EVENT_NAME && it.payload.is_empty() && it.metadata.is_empty();
         let own_stream = format!("{LOST_STREAM_PREFIX}{}", uuid::Uuid::from_u128(it.partition_key));
         let is_note = it.partition >= operator.sizes.partitions;
-        let is_note_stream =
-            matches!(&*it.stream, b"ticks" | b"features" | b"groups" | b"progress" | b"users");
+        let is_note_stream = matches!(
+            &*it.stream,
+            b"ticks" | b"features" | b"groups" | b"progress" | b"users" | b"pointers"
+        );
         let is_placed = lost.contains(&(it.partition, it.partition_key, &it.stream, it.version))
             || (!is_checkpointed && if is_note { is_note_stream } else { it.stream == own_stream });
         ensure!(is_empty && is_placed, "repair/wrong-placeholder", "{it:?}");

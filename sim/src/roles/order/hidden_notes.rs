@@ -30,7 +30,9 @@ pub(super) async fn check(env: &ActorEnv, machine: usize) -> CheckResult {
 
 async fn check_reads(link: &mut Link, note: &SeenEvent) -> CheckResult {
     let (id, key) = (Uuid::from_u128(note.id), Uuid::from_u128(note.partition_key));
-    let stream = String::from_utf8_lossy(&note.stream);
+    // A client's stream has the name of a pointer's stream, and can be in the partition of `key`.
+    let stream =
+        String::from_utf8_lossy(if notes::is_pointer(note) { b"features" } else { &note.stream });
     for request in [format!("EGET {id}"), format!("ESVER {stream} PARTITION_KEY {key}")] {
         let reply = link.request_line(&request).await;
         let is_hidden = match &reply {

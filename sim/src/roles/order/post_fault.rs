@@ -75,11 +75,13 @@ pub(super) async fn poll_idle(reader: &mut Reader<'_>, rng: &mut Prng) -> CheckR
         }
         world.read_disks()?;
         // Track the legitimate causes of new internal log records: a new leader or a repaired replica may write one
-        // clock tick, and consumer groups and removals write records after a delay.
+        // clock tick, and consumer groups, removals and claims write records after a delay.
         counts.push({
             let disk_log = world.disk_log.borrow();
             let all = disk_log.notes().iter();
-            let unrelated = all.filter(|it| notes::is_group_note(it) || notes::is_removal_note(it));
+            let unrelated = all.filter(|it| {
+                notes::is_group_note(it) || notes::is_removal_note(it) || notes::is_claim_note(it)
+            });
             let causes = (disk_log.term_sum(), disk_log.events().len(), unrelated.count());
             ((causes, reader.healthy_since_ms()), disk_log.notes().iter().count())
         });

@@ -73,7 +73,7 @@ impl SpacePolicy {
                 | NoteStream::Retention
                 | NoteStream::Users,
             ) => true,
-            None => false,
+            Some(NoteStream::Pointers) | None => false,
         }
     }
 }

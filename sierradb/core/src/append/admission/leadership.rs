@@ -31,6 +31,10 @@ impl Admission {
         self.leading = Leadership::Leader(term);
     }
 
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.leading == Leadership::Standalone
+    }
+
     pub(crate) fn last_planned(&self) -> u64 {
         self.planner.last_index()
     }
@@ -64,6 +68,7 @@ impl Admission {
     /// Steps down as leader. In-flight appends fail with an unknown outcome, and unplanned appends are rejected.
     pub(crate) fn step_down(&mut self, answers: &mut ReplyBatch) {
         self.leading = Leadership::NotLeader;
+        self.planner.claims.clear();
         let bucket_id = self.bucket_id;
         let refusal = AppendError::NotLeader { bucket_id };
         let cause = "this node no longer leads the bucket".to_owned();

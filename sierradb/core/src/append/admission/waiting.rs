@@ -1,5 +1,5 @@
-//! Appends that cannot be planned yet, because they need a disk read or a commit, are queued after others of their partition, or
-//! exceed the in-flight limit.
+//! Appends that cannot be planned yet, because they need a disk read, a claim or a commit, are queued after others of their
+//! partition, or exceed the in-flight limit.
 
 use std::collections::VecDeque;
 
@@ -21,6 +21,8 @@ pub(crate) type PendingLookup = (Mono, PartitionId, LookupRequest);
 pub(super) struct WaitingAppend {
     pub(super) job: AppendRequest,
     pub(super) waiter: ReplySender,
+    /// The append's ticket from [`Claims`](crate::append::claims::Claims).
+    ticket: u64,
     /// Whether the append waits for in-flight capacity. If so, all later appends queue behind it.
     is_for_room: bool,
     /// The data that must be read from disk before the append can be planned.
@@ -28,11 +30,16 @@ pub(super) struct WaitingAppend {
     /// Whether the read for `need` is in progress or finished.
     is_read: bool,
     results: Option<LookupResults>,
+    has_new_results: bool,
     /// The last sealed segment at the time `need` was determined.
     last_sealed: u64,
 }
 
 impl WaitingAppend {
+    fn place(&self) -> (PartitionId, u64) {
+        (self.job.partition, self.ticket)
+    }
+
     fn has_unstarted_read(&self) -> bool {
         self.need.is_some() && !self.is_read
     }
@@ -67,7 +74,12 @@ impl WaitingAppend {
     /// Discards disk read results from before the latest segment was sealed, because they do not cover that segment. If
     /// `may` is set, also recomputes the reads that the append needs, once per sealed segment. Returns true if they
     /// were recomputed.
-    fn refresh_lookup(&mut self, planner: &Planner, view: &dyn CommittedView, may: bool) -> bool {
+    fn refresh_lookup(
+        &mut self,
+        planner: &mut Planner,
+        view: &dyn CommittedView,
+        may: bool,
+    ) -> bool {
         let last_sealed = view.last_sealed();
         if self.results.take_if(|facts| facts.through_segment < last_sealed).is_some() {
             self.is_read = false;
@@ -78,7 +90,7 @@ impl WaitingAppend {
         self.last_sealed = last_sealed;
         if self.results.is_none()
             && let Some(need) =
-                planner.predict_lookups(&self.job.transaction, self.job.partition, view)
+                planner.predict_lookups(&self.job.transaction, self.place(), None, view)
         {
             self.request_lookup(need);
         }
@@ -97,16 +109,19 @@ impl Admission {
     pub(super) fn enqueue_behind(
         &mut self,
         job: AppendRequest,
+        ticket: u64,
         view: &dyn CommittedView,
     ) -> (PendingAppend, Wakeups) {
-        let need = self.planner.predict_lookups(&job.transaction, job.partition, view);
-        self.enqueue(job, need, view)
+        let need =
+            self.planner.predict_lookups(&job.transaction, (job.partition, ticket), None, view);
+        self.enqueue(job, ticket, need, view)
     }
 
     /// Queues a job until its disk read finishes or there is in-flight capacity.
     pub(super) fn enqueue(
         &mut self,
         mut job: AppendRequest,
+        ticket: u64,
         need: Option<LookupRequest>,
         view: &dyn CommittedView,
     ) -> (PendingAppend, Wakeups) {
@@ -115,16 +130,22 @@ impl Admission {
             return (PendingAppend::ready(Err(busy)), Wakeups::default());
         }
         job.transaction.unshare_buffers();
-        let wakes = Wakeups { reader: need.is_some(), writer: false };
+        let wakes = Wakeups {
+            reader: need.is_some(),
+            writer: false,
+            claims: self.planner.claims.has_queued(),
+        };
         let is_for_room = !self.has_capacity();
         let (waiter, pending) = PendingAppend::with_sender(self.bucket_id);
         self.waiting.push_back(WaitingAppend {
             job,
             waiter,
+            ticket,
             is_for_room,
             need,
             is_read: false,
             results: None,
+            has_new_results: false,
             last_sealed: view.last_sealed(),
         });
         (pending, wakes)
@@ -151,7 +172,7 @@ impl Admission {
                 break;
             }
             let may_refresh = looks < LOOKS_AT_ONCE.get();
-            looks += usize::from(waiting.refresh_lookup(&self.planner, view, may_refresh));
+            looks += usize::from(waiting.refresh_lookup(&mut self.planner, view, may_refresh));
             let partition = waiting.job.partition;
             if !blocked.contains(&partition) && !waiting.awaits_read() {
                 match self.try_replan(waiting, view, now_ns, answers) {
@@ -162,6 +183,11 @@ impl Admission {
                     Err(again) => waiting = *again,
                 }
             }
+            // A disk read may have shown that a stream is new, so claim its id before it is this append's turn.
+            if std::mem::take(&mut waiting.has_new_results) && blocked.contains(&partition) {
+                let (transaction, facts) = (&waiting.job.transaction, waiting.results.as_ref());
+                self.planner.predict_lookups(transaction, waiting.place(), facts, view);
+            }
             if !blocked.contains(&partition) {
                 blocked.push(partition);
             }
@@ -170,6 +196,11 @@ impl Admission {
         }
         kept.append(&mut self.waiting);
         self.waiting = kept;
+        match self.waiting.front() {
+            Some(oldest) => self.planner.claims.sweep(oldest.ticket),
+            None => self.planner.claims.clear(),
+        }
+        wakes.claims = self.planner.claims.has_queued();
         wakes
     }
 
@@ -188,7 +219,7 @@ impl Admission {
         }
         let (index, reply) = match self.planner.plan(
             &job.transaction,
-            job.partition,
+            waiting.place(),
             waiting.results.as_ref(),
             view,
             now_ns,
@@ -213,7 +244,9 @@ impl Admission {
                     }
                 }
             }
-            Err(PlanOutcome::AfterCommit) => return Err(Box::new(waiting)),
+            Err(PlanOutcome::AfterCommit | PlanOutcome::NeedsVerdict) => {
+                return Err(Box::new(waiting));
+            }
             Err(PlanOutcome::NeedsLookup(need)) => {
                 waiting.request_lookup(need);
                 return Err(Box::new(waiting));
@@ -258,7 +291,7 @@ impl Admission {
         match facts {
             Ok(facts) => {
                 if let Some(waiting) = self.waiting.get_mut(position) {
-                    waiting.results = Some(facts);
+                    (waiting.results, waiting.has_new_results) = (Some(facts), true);
                 }
             }
             Err(error) => {

@@ -52,7 +52,7 @@ impl Planner {
                             check_key(transaction, stream_id, &stream)?;
                             check_version(transaction, stream_id, *expected, stream.standing)?;
                         }
-                        None => drop(attempt.lookup_mut().streams.insert(stream_id.clone())),
+                        None => attempt.request_head(stream_id),
                     }
                 }
                 Condition::Absent { selector, from } => {
@@ -72,12 +72,15 @@ impl Planner {
     /// Records the disk reads that the conditions need, without evaluating the conditions.
     pub(super) fn request_condition_reads(&self, attempt: &mut PlanAttempt<'_>) {
         let transaction = attempt.transaction;
+        if transaction.is_note() {
+            return drop(self.check_homes(attempt));
+        }
         for (nth, condition) in transaction.conditions().iter().enumerate() {
             match condition {
                 Condition::Stream { stream_id, .. }
                     if self.stream_state(attempt, stream_id, None).is_none() =>
                 {
-                    attempt.lookup_mut().streams.insert(stream_id.clone());
+                    attempt.request_head(stream_id);
                 }
                 Condition::Stream { .. } => {}
                 Condition::Absent { selector, from } => {

@@ -35,7 +35,7 @@ impl PlannerFixture {
             })
             .collect();
         let transaction = Transaction::new(partition_key, partition_key, events).unwrap();
-        self.planner.plan(&transaction, PartitionId::new(0), None, &self.view, 0)
+        self.planner.plan(&transaction, (PartitionId::new(0), 0), None, &self.view, 0)
     }
 
     fn planned(&mut self, expected: ExpectedVersion) -> PlannedEntry {
@@ -166,7 +166,7 @@ fn a_stream_with_a_default_key_accepts_only_the_key_derived_from_its_own_id() {
         bench.next_id += 1;
         let draft = EventDraft::try_from(event(bench.next_id, ExpectedVersion::Exact(2))).unwrap();
         let transaction = Transaction::with_default_key(key, vec![draft]).unwrap();
-        bench.planner.plan(&transaction, PartitionId::new(0), None, &bench.view, 0)
+        bench.planner.plan(&transaction, (PartitionId::new(0), 0), None, &bench.view, 0)
     };
     let refusal = plan(&other);
     let Err(PlanOutcome::Reply(Err(AppendError::KeyMismatch { expected, got, .. }))) = refusal

@@ -3,6 +3,7 @@
 //! | Note | Where it goes |
 //! |---|---|
 //! | in `ticks` | Nowhere, because it concerns only the old leaders. |
+//! | a pointer, or in `pointers` | Nowhere, because the restored server writes its pointers again. |
 //! | in `features`, `groups`, `users` or `retention` | It stays in bucket 0, with its version. |
 //! | `erased`, `trimmed`, `restored` | To the bucket of the partition that it names. |
 //! | `elapsed`, or a placeholder in `removals` | To all parts, because it affects all pending trims. |
@@ -17,7 +18,9 @@ use crate::backup::{BackupError, LogPlace};
 use crate::base::event::PLACEHOLDER_NAME;
 use crate::base::id::uuid_v7_with_partition_hash_in;
 use crate::base::note::{NoteStream, PROGRESS_NAME};
+use crate::base::pointer::Pointer;
 use crate::base::removal::Removal;
+use crate::repair::LOST_STREAM_PREFIX;
 use crate::segment::event_codec::{EventFlags, NewEventRef, decode_events};
 use crate::segment::frame::Frame;
 
@@ -44,12 +47,14 @@ impl SplitWriter<'_> {
             match NoteStream::ALL.into_iter().find(|it| it.id().as_bytes() == note.stream_id) {
                 // Ticks and barriers bind only the leaders of the old database. The restored server starts its order
                 // clock after the newest transaction of any bucket.
-                Some(NoteStream::Ticks) => {}
+                Some(NoteStream::Ticks | NoteStream::Pointers) => {}
+                None if Pointer::decode(note.name, note.payload).is_some() => {}
                 Some(NoteStream::Progress) => self.split.groups.add(note.payload),
                 Some(NoteStream::Removals) => self.add_removal(note).await?,
                 None if note.name != PLACEHOLDER_NAME.as_bytes() => {
                     return Err(self.unknown_note_error(note));
                 }
+                None if !note.stream_id.starts_with(LOST_STREAM_PREFIX.as_bytes()) => {} // a lost pointer
                 // These notes describe the whole database, or replace a lost note of an unknown stream. They stay in
                 // their bucket.
                 Some(

@@ -78,8 +78,6 @@ pub struct Config {
     pub open_files: u64,
     /// Whether appends with the expected version `any` or `exists` are refused.
     pub strict_versioning: bool,
-    /// Whether an append is refused if its partition key differs from the key derived from its stream ids.
-    pub strict_keys: bool,
     /// The rule that derives a default partition key from a stream id. Once the store is open, this is the rule stored
     /// in the database rather than the configured rule.
     pub key_rule: KeyRule,
@@ -351,7 +349,6 @@ fn build_config(mut loaded: LoadedSettings, machine: &MachineInfo) -> Result<Con
         serve_threads: to_usize(settings.number("threads.serve")),
         open_files: u64::MAX,
         strict_versioning: settings.boolean("append.strict_versioning"),
-        strict_keys: settings.boolean("append.strict_keys"),
         key_rule: check_key_rule(&settings)?,
         require_event_id: settings.boolean("append.require_event_id"),
         password: settings.text("auth.password"),
@@ -465,11 +462,7 @@ fn check_single_key(settings: &mut Settings) -> Result<(), ConfigError> {
     if settings.text("partition.key_rule").as_deref() != Some(KeyRule::Single.name()) {
         return Ok(());
     }
-    let implied = [
-        ("partition.count", Value::Number(1)),
-        ("bucket.count", Value::Number(1)),
-        ("append.strict_keys", Value::Switch(true)),
-    ];
+    let implied = [("partition.count", Value::Number(1)), ("bucket.count", Value::Number(1))];
     for (name, value) in implied {
         if !settings.is_explicit(name) {
             settings.map.insert(name, Setting { value, origin: Origin::Default });

@@ -74,10 +74,6 @@ pub const KEYS: &[Key] = &[
         "Refuse events without an `EVENT_ID`. Many client libraries retry requests automatically, \
          and a retry without an id can store the event twice",
     ),
-    key("append.strict_keys", ValueKind::Switch, Some("false")).help(
-        "Refuse appends whose partition key is not the default key of their streams. See \
-         `partition.key_rule`",
-    ),
     key("append.strict_versioning", ValueKind::Switch, Some("false"))
         .help("Refuse appends unless `EXPECTED_VERSION` is `empty` or a version number"),
     key("auth.password", ValueKind::Secret, None).help(
@@ -244,7 +240,7 @@ pub const KEYS: &[Key] = &[
     key("partition.key_rule", ValueKind::Word(&["whole-name", "braces", "single"]), Some("whole-name")).help(
         "Which part of a stream id decides its default partition key. With `braces`, `order-{7}` \
          and `payment-{7}` share the key of `7`. With `single`, all streams share one key, which \
-         implies one partition, one bucket and `append.strict_keys`. Fixed when the data directory is created",
+         implies one partition and one bucket. Fixed when the data directory is created",
     ),
     key("replication.buffer_size", number(1, 1_000_000), Some("1000")).help(
         "Maximum number of appends in flight per bucket, also on a single-node server. Further \
@@ -323,6 +319,7 @@ pub const KEYS: &[Key] = &[
 
 /// Obsolete keys. Setting one of them has no effect other than a warning.
 pub const OBSOLETE_KEYS: &[&str] = &[
+    "append.strict_keys",
     "append.strict_writes",
     "bucket.ids",
     "heartbeat.interval_ms",

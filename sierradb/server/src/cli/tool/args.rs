@@ -201,7 +201,8 @@ pub struct ImportArgs {
     /// kept, unless the server's rule is single. A transaction whose events would get different keys is an error
     #[arg(long)]
     pub rekey: bool,
-    /// Keep partition keys that follow from another key rule. Use this if your applications name these keys themselves
+    /// Keep partition keys that follow from another key rule, and store a stream whose id belongs to another key as a
+    /// second stream. Use this if your applications name these keys themselves
     #[arg(long, conflicts_with = "rekey")]
     pub keep_keys: bool,
     /// Accept a dump that lacks lines, one that continues a dump which the database lacks, and an empty input

@@ -363,7 +363,8 @@ impl Importer<'_> {
     async fn store(&mut self, peer: RespClient) -> Result<(), ImportError> {
         let mut batches = self.start_reader();
         let Self { io, args, bar, tell, ref mut remover, ref mut outcome, .. } = *self;
-        let mut settler = ImportWriter::new(io, &args.server, peer, args.versions());
+        let mut settler =
+            ImportWriter::new(io, &args.server, peer, args.versions(), args.keep_keys);
         outcome.stored = Some(settler.stored);
         let mut told = io.clock().now();
         loop {

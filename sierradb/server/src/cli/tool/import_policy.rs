@@ -93,6 +93,11 @@ impl AppendFailure {
         matches!(self, Self::Refused(RespError::Refused { code: ErrorCode::DupEvent, .. }))
     }
 
+    /// Returns whether a stream id belongs to another key.
+    pub(super) fn is_other_key(&self) -> bool {
+        matches!(self, Self::Refused(RespError::Refused { text, .. }) if text.starts_with("partition key must be the same"))
+    }
+
     /// Returns whether the error suggests that some events of `append` are already stored. That is the case for a
     /// duplicate id, and for a version conflict of placeholders, whose versions may already belong to trimmed events.
     pub(super) fn may_be_stored(&self, append: &Append) -> bool {
@@ -262,13 +267,16 @@ impl VersionPolicy {
                 let cause = format!("{error}; events with tags need a server that supports EWRITE");
                 RetryDecision::Never { line, cause }
             }
-            RespError::Refused { text, .. }
-                if text.starts_with("partition key must be the same") =>
-            {
-                let cause = format!(
-                    "{error}; streams with the same id and different keys must be in different partitions, so if the file \
-                     has both, import it into a database with another partition.count"
-                );
+            _ if failure.is_other_key() => {
+                let remedy = match append.is_copy {
+                    true => {
+                        "two streams with one id need different partitions, so give one another stream_id"
+                    }
+                    false => {
+                        "give this stream another stream_id, or add --keep-keys to store it with its key all the same"
+                    }
+                };
+                let cause = format!("{error}; {remedy}");
                 RetryDecision::Never { line, cause }
             }
             _ => RetryDecision::Never { line, cause: error.to_string() },
@@ -352,7 +360,8 @@ pub(super) fn build_request(
         let events = events.into_iter().zip(&append.lines);
         let events = events.map(|(event, line)| WriteEvent::new(event, line.tags.clone()));
         let key = Some(Key::Uuid(partition_key));
-        return Some(Command::EWrite(EWrite::new(None, key, Vec::new(), events.collect())));
+        let write = EWrite::new(None, key, Vec::new(), events.collect());
+        return Some(Command::EWrite(EWrite { is_copy: append.is_copy, ..write }));
     }
     if events.len() > 1 {
         return Some(Command::EMAppend(EMAppend { partition_key, events }));
@@ -425,7 +434,7 @@ mod tests {
             position: None,
             marks: DumpMarks::default(),
         };
-        Append { lines: vec![line], bytes: 0 }
+        Append { lines: vec![line], bytes: 0, is_copy: false }
     }
 
     /// Returns the expected versions sent for lines with `versions`, when the stream's next version is `next`.

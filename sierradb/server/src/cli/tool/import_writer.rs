@@ -95,6 +95,8 @@ pub(super) struct ImportWriter<'a> {
     io: &'a Io,
     server: &'a ServerArgs,
     versions: VersionPolicy,
+    /// `--keep-keys`
+    keeps_keys: bool,
     peer: Option<RespClient>,
     /// The last sequence of each partition before this import first appended to it.
     ends: BTreeMap<PartitionId, Option<u64>>,
@@ -120,6 +122,7 @@ impl<'a> ImportWriter<'a> {
         server: &'a ServerArgs,
         peer: RespClient,
         versions: VersionPolicy,
+        keeps_keys: bool,
     ) -> Self {
         let (ends, stored) = (BTreeMap::new(), StoredCounts::default());
         let (changes, removals) = (InputDeviations::default(), PendingRemovals::default());
@@ -127,6 +130,7 @@ impl<'a> ImportWriter<'a> {
             io,
             server,
             versions,
+            keeps_keys,
             peer: Some(peer),
             ends,
             newest: BTreeMap::new(),
@@ -168,6 +172,11 @@ impl<'a> ImportWriter<'a> {
             }
             self.changes.is_reordered |=
                 left.iter().any(|(it, failure)| self.is_overtaken(it, failure));
+            for (append, failure) in &mut left {
+                if self.keeps_keys && failure.is_other_key() && !append.is_copy {
+                    (append.is_copy, *failure) = (true, AppendFailure::NoReply);
+                }
+            }
             let Some((first, failure)) = left.first() else { break };
             let has_switched = self.switch_open_version(first, failure);
             let error = match self.versions.decide_retry(first, failure) {

@@ -12,8 +12,6 @@ use sierradb_protocol::KeyRule;
 use crate::base::config::Config;
 use crate::base::start_error::StartError;
 
-const STRICT_KEYS: &str = "append.strict_keys";
-
 /// Creates the data directory with the configured key rule. An existing directory keeps its stored rule.
 pub(crate) async fn create_data_dir(io: &Io, config: &Config) -> Result<(), StartError> {
     Ok(Engine::create_with_key_rule(io, &config.dir, config.database.clone(), config.key_rule)
@@ -38,14 +36,6 @@ pub(crate) async fn adopt_stored_rule(io: &Io, config: &mut Config) -> Result<()
         }
         return Ok(());
     }
-    let joins = config.cluster.as_ref().is_some_and(|it| it.join.is_some());
-    if config.chosen.contains(STRICT_KEYS) && !config.strict_keys && !joins {
-        return Err(StartError::Config {
-            text: format!(
-                "the data directory has the key rule single, which requires {STRICT_KEYS} = true; remove that setting"
-            ),
-        });
-    }
     let sizes = &mut config.database;
     for (name, count) in
         [("partition.count", &mut sizes.partition_count), ("bucket.count", &mut sizes.bucket_count)]
@@ -65,13 +55,9 @@ pub(crate) async fn adopt_stored_rule(io: &Io, config: &mut Config) -> Result<()
     Ok(())
 }
 
-/// Replaces the configured key rule, and what it implies for `append.strict_keys`.
 fn set_rule(config: &mut Config, rule: KeyRule) {
     config.key_rule = rule;
-    config.strict_keys =
-        rule == KeyRule::Single || config.strict_keys && config.chosen.contains(STRICT_KEYS);
     config.shown.insert("partition.key_rule", rule.name().to_owned());
-    config.shown.insert(STRICT_KEYS, config.strict_keys.to_string());
 }
 
 /// Fails if the database's stored key rule differs from `configured`.

@@ -1,7 +1,7 @@
 //! EAPPEND and EMAPPEND: fills in the defaults of each event, and queues the transaction.
 
 use bytes::Bytes;
-use sierradb::internal::{Arrival, DefaultKey, EventDraft, IdOrigin};
+use sierradb::internal::{Arrival, DefaultKey, EventDraft, IdOrigin, KeyOrigin};
 use sierradb::{InvalidTransaction, Transaction};
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
@@ -11,6 +11,7 @@ use crate::base::config::Config;
 use crate::base::errors;
 use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::ids::IdGenerator;
+use crate::data::store::Store;
 use crate::serve::handler::explain_duplicate::SubmittedEvents;
 use crate::serve::handler::{Caller, large_append};
 use crate::serve::session::{ReplyFormat, Work};
@@ -18,24 +19,46 @@ use crate::serve::shared::Shared;
 
 #[derive(Debug, Clone)]
 pub(crate) enum AppendKey {
-    /// A key that the client supplied, or that the key rule derived from part of the stream id.
-    Explicit(Uuid),
-    /// The default key, derived from the whole stream id.
-    Default(DefaultKey),
+    /// Any key that is not derived from the whole id of a stream.
+    Other(Uuid, KeyOrigin),
+    /// The key that is derived from the whole stream id.
+    Default(DefaultKey, KeyOrigin),
 }
 
 impl AppendKey {
-    pub(crate) fn for_stream(rule: KeyRule, name: &StreamId) -> Self {
-        match rule.text(name.as_bytes()) {
-            text if text.len() == name.as_bytes().len() => Self::Default(DefaultKey::of(name)),
-            text => Self::Explicit(id::default_partition_key(text)),
+    pub(crate) fn given(key: Uuid) -> Self {
+        Self::Other(key, KeyOrigin::Given)
+    }
+
+    /// Returns the key of an append that names none, and whose streams have the default key of `id`.
+    pub(crate) fn implied(database: &Store, id: &StreamId) -> Self {
+        let (rule, name) = (database.key_rule(), id.as_bytes());
+        match (KeyRule::fixed_key(name), rule.text(name)) {
+            (Some(key), _) if database.has_tenants() => Self::Other(key, KeyOrigin::Implied),
+            // The nodes of an older release look for the stream under this key.
+            (Some(_), text) => Self::given(id::default_partition_key(text)),
+            (None, text) if text.len() == name.len() => {
+                Self::Default(DefaultKey::of(id), KeyOrigin::Implied)
+            }
+            (None, text) => Self::Other(id::default_partition_key(text), KeyOrigin::Implied),
         }
+    }
+
+    pub(crate) fn with_origin(self, origin: KeyOrigin) -> Self {
+        match self {
+            Self::Other(key, _) => Self::Other(key, origin),
+            Self::Default(key, _) => Self::Default(key, origin),
+        }
+    }
+
+    pub(crate) fn is_implied(&self) -> bool {
+        matches!(self, Self::Other(_, KeyOrigin::Implied) | Self::Default(_, KeyOrigin::Implied))
     }
 
     pub(crate) fn partition_key(&self) -> Uuid {
         match self {
-            Self::Explicit(key) => *key,
-            Self::Default(key) => key.partition_key(),
+            Self::Other(key, _) => *key,
+            Self::Default(key, _) => key.partition_key(),
         }
     }
 
@@ -43,10 +66,14 @@ impl AppendKey {
         &self,
         drafts: Vec<EventDraft>,
     ) -> Result<Transaction, InvalidTransaction> {
-        match self {
-            Self::Explicit(key) => Transaction::from_drafts(*key, *key, drafts),
-            Self::Default(key) => Transaction::with_default_key(key, drafts),
-        }
+        Ok(match self {
+            Self::Other(key, origin) => {
+                Transaction::from_drafts(*key, *key, drafts)?.with_key_origin(*origin)
+            }
+            Self::Default(key, origin) => {
+                Transaction::with_default_key(key, drafts)?.with_key_origin(*origin)
+            }
+        })
     }
 }
 
@@ -69,7 +96,7 @@ pub(crate) fn eappend(
 }
 
 pub(crate) fn emappend(caller: &mut Caller<'_>, partition: PartitionId, command: EMAppend) -> Work {
-    let key = AppendKey::Explicit(command.partition_key);
+    let key = AppendKey::given(command.partition_key);
     if large_append::is_large(&command.events) {
         return large_append::append(caller, key, partition, command.events, None);
     }
@@ -113,9 +140,8 @@ pub(crate) struct DraftBuilder {
     partition_hash: u16,
     is_strict: bool,
     needs_id: bool,
-    /// The database's key rule if `append.strict_keys` is set. An append's partition key must then equal the key that
-    /// this rule derives from each of its stream ids.
-    strict_keys: Option<KeyRule>,
+    /// Whether the database has the key rule `single`.
+    is_single: bool,
 }
 
 impl DraftBuilder {
@@ -126,7 +152,7 @@ impl DraftBuilder {
             partition_hash: id::uuid_to_partition_hash(key.partition_key()),
             is_strict,
             needs_id,
-            strict_keys: shared.config.strict_keys.then(|| shared.database.key_rule()),
+            is_single: shared.database.key_rule() == KeyRule::Single,
         }
     }
 
@@ -191,24 +217,22 @@ impl DraftBuilder {
         key: &AppendKey,
         drafts: Vec<EventDraft>,
     ) -> Result<Transaction, Refusal> {
-        self.check_strict_key(key, drafts.iter().map(|draft| &draft.stream_id))?;
+        self.check_single_key(key, drafts.iter().map(|draft| &draft.stream_id))?;
         key.build_transaction(drafts).map_err(errors::transaction_refusal)
     }
 
-    /// With `append.strict_keys`, checks that `key` is the default key of all `streams`.
-    pub(crate) fn check_strict_key<'a>(
+    /// Under the key rule `single`, checks that `key` is the rule's key, or that of the tenant of all `streams`.
+    pub(crate) fn check_single_key<'a>(
         self,
         key: &AppendKey,
         streams: impl Iterator<Item = &'a StreamId>,
     ) -> Result<(), Refusal> {
-        let Some(rule) = self.strict_keys else { return Ok(()) };
-        let (got, mut checked) = (key.partition_key(), None);
+        let got = key.partition_key();
+        if !self.is_single || key.is_implied() || got == KeyRule::Single.key_of(b"") {
+            return Ok(());
+        }
         for stream_id in streams.map(StreamId::as_bytes) {
-            let text = rule.text(stream_id);
-            if checked.replace(text) == Some(text) {
-                continue;
-            }
-            let expected = id::default_partition_key(text);
+            let expected = KeyRule::Single.key_of(stream_id);
             if expected != got {
                 let stream_id = Quoted::new(stream_id);
                 return Err(Refusal::ForeignKey { stream_id, expected, got });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sierradb::internal::Sources;
 use sierradb_io::Io;
 use sierradb_protocol::command::{Channel, FollowFrom, Pattern, PubSub, StreamSource, Topic};
-use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, StreamId, Value};
+use sierradb_protocol::{PartitionItem, PartitionSet, Quoted, Refusal, Value};
 
 use crate::base::limits::MAX_SUBSCRIPTIONS;
 use crate::data::store::Store;
@@ -76,9 +76,8 @@ fn subscribe_all(caller: &mut Caller<'_>, channels: Vec<(PushFormat, Channel)>) 
 /// channel has the same guarantees as those commands.
 async fn resolve_channel(io: &Io, database: &Store, channel: Channel) -> Result<Sources, Refusal> {
     let partitions = match channel.topic {
-        Topic::Stream(stream_id, key) => {
+        Topic::Stream(stream_id, partition_key) => {
             let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
-            let partition_key = has_key_option(&channel.name, &stream_id).then_some(key);
             let sources = [StreamSource { stream_id, partition_key }];
             return start_positions::resolve_streams(io, database, &sources, &from).await;
         }
@@ -87,14 +86,6 @@ async fn resolve_channel(io: &Io, database: &Store, channel: Channel) -> Result<
     };
     let from = channel.from.map_or(FollowFrom::Latest, FollowFrom::At);
     start_positions::resolve_partitions(database, &partitions, &from).await
-}
-
-/// Returns whether a stream's channel name has a `partition_key=` option. Without that option, the key in the parsed
-/// channel must not be used, because the parser's default ignores the database's key rule.
-fn has_key_option(name: &[u8], stream_id: &StreamId) -> bool {
-    const OPTION: &[u8] = b"partition_key=";
-    let options = name.get(b"es:stream:".len() + stream_id.as_bytes().len()..).unwrap_or_default();
-    options.windows(OPTION.len()).any(|it| it.eq_ignore_ascii_case(OPTION))
 }
 
 /// Refuses a channel whose start position is beyond the next event to be appended. The subscriber would miss the events

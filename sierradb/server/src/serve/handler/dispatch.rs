@@ -5,11 +5,10 @@ use sierradb_protocol::{PartitionId, Refusal, Value};
 
 use crate::base::errors;
 use crate::serve::handler::append::{self, AppendKey};
-use crate::serve::handler::strict_write::KeyConflictCheck;
 use crate::serve::handler::{
     Caller, acl, channel, client, config_get, diagnostics, ebackup, ecluster, ewritten, group,
-    info, paged_read, read, removal, routing, seek, stream_info, subscribe, system, transaction,
-    write,
+    info, paged_read, read, removal, routing, seek, stream_id, stream_info, subscribe, system,
+    transaction, write,
 };
 use crate::serve::session::multi::Multi;
 use crate::serve::session::reply_queue::DataAccess;
@@ -21,9 +20,6 @@ use crate::serve::shared::Shared;
 pub(crate) enum Target {
     /// An append, with its partition key and the partition that it writes to.
     Append(AppendKey, PartitionId),
-    /// A write that must first look up streams in other partitions. It runs exclusively, so that the lookup sees
-    /// all earlier appends of its connection and no later one.
-    StrictAppend(AppendKey, PartitionId, Box<KeyConflictCheck>),
     /// The commands queued since `MULTI`, and the partition of their appends, if any.
     Transaction(Box<Multi>, Option<PartitionId>),
     /// A read of this partition.
@@ -40,22 +36,7 @@ pub(crate) enum Target {
 
 impl Target {
     pub(crate) fn is_append(&self) -> bool {
-        matches!(self, Self::Append(..) | Self::StrictAppend(..) | Self::Transaction(_, Some(_)))
-    }
-
-    /// Turns a write into an ordinary append if its lookup can be answered from memory, so that it overlaps with the
-    /// other appends of its connection. `is_settled` tells whether none of those is in flight to a partition.
-    pub(crate) fn skip_lookup(
-        self,
-        shared: &Shared,
-        is_settled: impl Fn(PartitionId) -> bool,
-    ) -> Self {
-        match self {
-            Self::StrictAppend(key, at, lookup) if lookup.is_known_to_pass(shared, is_settled) => {
-                Self::Append(key, at)
-            }
-            other => other,
-        }
+        matches!(self, Self::Append(..) | Self::Transaction(_, Some(_)))
     }
 
     /// Returns the kind of access, which determines the requests that may run concurrently.
@@ -69,7 +50,7 @@ impl Target {
             Self::Read(partition) => DataAccess::Read(*partition),
             Self::ReadAny => DataAccess::ReadAny,
             Self::Nothing | Self::Refused(_) => DataAccess::Nothing,
-            Self::Everything | Self::StrictAppend(..) => DataAccess::Everything,
+            Self::Everything => DataAccess::Everything,
         }
     }
 }
@@ -81,8 +62,8 @@ pub(crate) fn resolve_target(shared: &Shared, command: &Command) -> Target {
         Target::Append(key, partition)
     };
     match Properties::of(command).scope {
-        Scope::AppendToStream(id) => append(AppendKey::for_stream(database.key_rule(), id)),
-        Scope::AppendToKey(key) => append(AppendKey::Explicit(key)),
+        Scope::AppendToStream(id) => append(AppendKey::implied(database, id)),
+        Scope::AppendToKey(key) => append(AppendKey::given(key)),
         Scope::Write(it) => write::resolve_target(shared, it).unwrap_or_else(Target::Refused),
         Scope::Stream(id, key) => {
             let (rule, name) = (database.key_rule(), id.as_bytes());
@@ -115,10 +96,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> 
             with_partition(caller, &target, |it, at| append::emappend(it, at, command))
         }
         Command::EWrite(command) => match target {
-            Target::Append(key, at) => write::run(caller, key, at, command, None),
-            Target::StrictAppend(key, at, lookup) => {
-                write::run(caller, key, at, command, Some(lookup))
-            }
+            Target::Append(key, at) => write::run(caller, key, at, command),
             _ => target_mismatch("EWRITE"),
         },
         Command::EWritten(command) => ewritten::run(caller, &command).unwrap_or_else(refused),
@@ -166,6 +144,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> 
         Command::EErase(_) | Command::EErasure(_) | Command::ETrim(_) | Command::ERetain(_) => {
             removal::run(caller, command)
         }
+        Command::EStreamId(command) => stream_id::run(caller, command),
         Command::ECluster(query) => ecluster::run(caller, query),
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),

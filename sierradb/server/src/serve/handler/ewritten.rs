@@ -9,7 +9,7 @@ use sierradb::{EventRecord, ReadError, ReadRange};
 use sierradb_net::Dialect;
 use sierradb_protocol::command::EWritten;
 use sierradb_protocol::reply::{AppendedEvent, MultiAppended, Written, write_positioned};
-use sierradb_protocol::{KeyRule, PartitionId, Refusal, StreamId, Value, id};
+use sierradb_protocol::{Key, KeyRule, PartitionId, Refusal, StreamId, Value, id};
 use uuid::Uuid;
 
 use super::Caller;
@@ -37,10 +37,14 @@ pub(super) fn run(caller: &Caller<'_>, command: &EWritten) -> Result<Work, Refus
         (None, rule @ KeyRule::Single) => rule.key_of(b""),
         (None, _) => return Err(Refusal::WriteKeyMissing),
     };
-    let first_id = id::event_id_of_write(key, &command.write_id, 0);
-    let partition = Some(shared.database.partition_of_key(key));
-    let with_position = command.with_position;
-    let lookup = WriteLookup { shared, user, key, first_id, with_position, dialect };
+    let stream_id = match &command.key {
+        Some(Key::Name(name)) => Some(name.detached()),
+        Some(Key::Uuid(_)) | None => None,
+    };
+    let partition = stream_id.is_none().then(|| shared.database.partition_of_key(key));
+    let (write_id, with_position) =
+        (Bytes::copy_from_slice(&command.write_id), command.with_position);
+    let lookup = WriteLookup { shared, user, key, stream_id, write_id, with_position, dialect };
     let future = Box::pin(run_within_budget(caller.shared.output.clone(), lookup));
     Ok(Work::Read { future, partition })
 }
@@ -49,15 +53,34 @@ struct WriteLookup {
     shared: Arc<Shared>,
     user: Arc<User>,
     key: Uuid,
-    first_id: Uuid,
+    /// The name of the key. A write without a key to the stream with this id has that stream's key.
+    stream_id: Option<StreamId>,
+    write_id: Bytes,
     with_position: bool,
     dialect: Dialect,
 }
 
+impl WriteLookup {
+    async fn find(&self, meter: &mut ReplyBudget) -> Result<Option<StoredWrite>, Refusal> {
+        let (database, first_id) =
+            (&self.shared.database, |key| id::event_id_of_write(key, &self.write_id, 0));
+        let began = database.now();
+        let found = find_write(database, self.key, first_id(self.key), meter).await?;
+        let (None, Some(id)) = (&found, &self.stream_id) else { return Ok(found) };
+        let key = match Box::pin(database.ids(began).key_of(id)).await {
+            Ok(key) if key != self.key => key,
+            Ok(_) | Err(ReadError::AmbiguousId { .. }) => return Ok(None),
+            Err(error) => return Err(errors::read_refusal(error)),
+        };
+        let found = find_write(database, key, first_id(key), meter).await?;
+        Ok(found.filter(|it| it.reply.events.iter().any(|event| event.stream_id == *id)))
+    }
+}
+
 impl BudgetedRead for WriteLookup {
     async fn read(&self, meter: &mut ReplyBudget) -> Reply {
-        let Self { ref shared, ref user, key, first_id, with_position, dialect } = *self;
-        let write = match find_write(&shared.database, key, first_id, meter).await {
+        let Self { ref shared, ref user, with_position, dialect, .. } = *self;
+        let write = match self.find(meter).await {
             Ok(Some(write)) if may_read_streams(user, &write.reply) => write,
             Ok(_) => return Reply::Value(Value::Null),
             Err(refusal) => return refusal.into(),

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use sierradb::EventRecord;
+use bytes::Bytes;
+use sierradb::{EventRecord, Transaction};
 use sierradb_protocol::command::{AppendEvent, WriteEvent};
 use sierradb_protocol::{FirstEvent, PartitionId, Quoted, Refusal};
 use uuid::Uuid;
@@ -22,6 +23,8 @@ pub(crate) struct SubmittedEvents {
     /// The requesting user. The error omits the details of an event that this user may not read.
     user: Arc<User>,
     partition_key: Uuid,
+    /// The write id that the ids of all `events` follow from, if any.
+    pub(super) write_id: Option<Bytes>,
     events: Vec<WriteEvent>,
 }
 
@@ -37,19 +40,29 @@ impl SubmittedEvents {
         let given = || events.iter().filter(|event| event.event_id.is_some());
         given().next()?;
         let events = given().map(|event| WriteEvent::new(event.clone(), Vec::new())).collect();
-        Self::from_write(shared, user, partition_key, events)
+        Self::from_write(shared, user, (partition_key, None), events)
     }
 
     /// Like [`SubmittedEvents::from_append`], but takes the events of an `EWRITE`, which can have tags.
     pub(super) fn from_write(
         shared: &Arc<Shared>,
         user: Option<&Arc<User>>,
-        partition_key: Uuid,
+        (partition_key, write_id): (Uuid, Option<Bytes>),
         events: Vec<WriteEvent>,
     ) -> Option<Box<Self>> {
         events.iter().find(|it| it.event.event_id.is_some())?;
         let (shared, user) = (Arc::clone(shared), Arc::clone(user?));
-        Some(Box::new(Self { shared, user, partition_key, events }))
+        Some(Box::new(Self { shared, user, partition_key, write_id, events }))
+    }
+
+    /// Takes over the new key of the append's `transaction`, and the ids that follow from it.
+    pub(super) fn follow(&mut self, transaction: &Transaction) {
+        self.partition_key = transaction.partition_key();
+        for (sent, draft) in
+            self.events.iter_mut().zip(transaction.events()).filter(|_| self.write_id.is_some())
+        {
+            sent.event.event_id = Some(draft.event_id);
+        }
     }
 
     /// Builds the duplicate-id error, with details of the stored event if they are available.

@@ -13,8 +13,8 @@ use uuid::Uuid;
 use crate::base::compute::offload_blocking;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
 use crate::serve::handler::append::{AppendKey, DraftBuilder};
-use crate::serve::handler::strict_write::KeyConflictCheck;
-use crate::serve::handler::{Caller, SubmittedEvents, write_order};
+use crate::serve::handler::budgeted_read::PostponedRead;
+use crate::serve::handler::{Caller, MisplacedAppend, SubmittedEvents, write_order};
 use crate::serve::session::{Reply, ReplyFormat, Work, reply_to_append};
 use crate::serve::shared::Shared;
 
@@ -47,7 +47,7 @@ pub(crate) fn append(
     let next_id = generate_ids(caller, drafting, events.iter());
     let size_bytes = events.iter().map(AppendEvent::size_bytes).sum();
     let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
-    start_offloaded(caller, partition, size_bytes, None, None, move || {
+    start_offloaded(caller, partition, size_bytes, None, move || {
         let streams = || events.iter().map(|event| event.stream_id.detached()).collect();
         let format = format.unwrap_or_else(|| ReplyFormat::Many(streams()));
         let submitted =
@@ -74,22 +74,16 @@ pub(super) fn generate_ids<'a>(
 }
 
 /// Returns work that runs `begin` on another thread to build and queue the append, and then awaits the append's result.
-/// The `lookup` of a strict write runs first, and the order clock is raised to `cause`.
+/// The order clock is first raised to `cause`.
 pub(super) fn start_offloaded(
     caller: &Caller<'_>,
     partition: PartitionId,
     size_bytes: usize,
-    lookup: Option<Box<KeyConflictCheck>>,
     cause: Option<Position>,
     begin: impl FnOnce() -> Result<QueuedAppend, Refusal> + Send + 'static,
 ) -> Work {
     let (shared, dialect) = (Arc::clone(caller.shared), caller.state.dialect);
     let future = async move {
-        if let Some(lookup) = lookup
-            && let Err(refusal) = Box::pin(lookup.run(&shared)).await
-        {
-            return refusal.into();
-        }
         if let Some(cause) = cause
             && let Err(refusal) = Box::pin(write_order::advance_clock(&shared, cause)).await
         {
@@ -111,14 +105,24 @@ pub(super) struct QueuedAppend {
 }
 
 impl QueuedAppend {
-    async fn reply(self, shared: &Shared, partition: PartitionId, dialect: Dialect) -> Reply {
+    pub(super) async fn reply(
+        self,
+        shared: &Arc<Shared>,
+        partition: PartitionId,
+        dialect: Dialect,
+    ) -> Reply {
         let Self { pending, format, submitted } = self;
-        let result = pending.await;
-        if let (Err(AppendError::Duplicate { event_id, .. }), Some(submitted)) =
-            (&result, submitted)
-        {
-            return submitted.duplicate_reply(*event_id, partition).await;
-        }
+        let result = match (pending.await, submitted) {
+            (Err(AppendError::Duplicate { event_id, .. }), Some(submitted)) => {
+                return submitted.duplicate_reply(event_id, partition).await;
+            }
+            (Err(AppendError::Misplaced { stream_id, expected: key, transaction }), submitted) => {
+                let append =
+                    MisplacedAppend { stream_id, key, transaction, format, submitted, dialect };
+                return Reply::Postponed(PostponedRead(append.repeat(Arc::clone(shared))));
+            }
+            (result, _) => result,
+        };
         match (result, format) {
             (Ok(result), ReplyFormat::Many(streams)) => {
                 let encode = move || Reply::encode_emappend(result, &streams, dialect);

@@ -17,6 +17,7 @@ use crate::base::errors;
 use crate::base::event_view::view;
 use crate::base::knobs::LONG_SCAN_EVENTS;
 use crate::data::positions::position_at;
+use crate::data::stream_ids::Place;
 use crate::read::page::encode_reply;
 use crate::read::plan::ReadContext;
 use crate::read::reply_budget::ReplyBudget;
@@ -129,10 +130,14 @@ pub(crate) fn escan(caller: &Caller<'_>, partition: PartitionId, command: EScan)
     let dialect = caller.state.dialect;
     let mut meter = ReplyBudget::new(caller.shared.output.clone(), None);
     let (reader, stream_id) = (&caller.shared.reader, &command.stream_id);
-    match scan_from_cache(reader, partition, stream_id, range, fields, dialect, &mut meter) {
+    let place = match mutant!(caller.shared.io, scan_stays_home) {
+        true => Place::Keyed(partition),
+        false => Place::new(partition, command.partition_key),
+    };
+    match scan_from_cache(reader, place, stream_id, range, fields, dialect, &mut meter) {
         Ok(bytes) => Work::Done(attach_leases(meter, Reply::Encoded(bytes))),
         Err(most) => {
-            start_scan(caller, Source::Stream(partition, command.stream_id), range, most, fields)
+            start_scan(caller, Source::Stream(place, command.stream_id), range, most, fields)
         }
     }
 }
@@ -193,7 +198,10 @@ impl BudgetedRead for Scan {
 pub(crate) fn stream_version(caller: &Caller<'_>, partition: PartitionId, command: ESVer) -> Work {
     let database = caller.reader().database.clone();
     let read = async move {
-        match database.stream_version(partition, &command.stream_id).await {
+        match database
+            .find_version(Place::new(partition, command.partition_key), &command.stream_id)
+            .await
+        {
             Ok(version) => Reply::Position(version),
             Err(error) => errors::read_refusal(error).into(),
         }

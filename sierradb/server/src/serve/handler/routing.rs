@@ -35,7 +35,7 @@ pub(super) fn count_forwarded(shared: &Shared, command: &Command, target: &Targe
 
 fn single_partition(store: &Store, command: &Command, target: &Target) -> Option<PartitionId> {
     match target {
-        Target::Append(_, at) | Target::StrictAppend(_, at, _) | Target::Read(at) => {
+        Target::Append(_, at) | Target::Read(at) => {
             return Some(*at);
         }
         Target::Transaction(_, at) => return *at,

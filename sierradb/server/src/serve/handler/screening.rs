@@ -16,7 +16,6 @@ use sierradb_protocol::command::{
     AppendEvent, Command, EErasure, EGroup, EMAppend, ERetain, EWrite, ReadSources, StreamList,
     StreamSource, Topic, looks_like_json,
 };
-use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
 use sierradb_protocol::{
     Condition, Filter, GroupName, Key, PartitionId, Quoted, Refusal, Selector, StreamId,
@@ -26,6 +25,7 @@ use uuid::Uuid;
 use crate::base::errors;
 use crate::base::event_view::NANOS_PER_MILLI;
 use crate::data::store::Store;
+use crate::data::stream_ids::Place;
 use crate::serve::shared::Shared;
 
 /// The suspicious arguments of one request.
@@ -76,8 +76,11 @@ impl Suspects {
         let rule = database.key_rule();
         let write_key = self.write_key.map(|it| rule.resolve(&it).uuid());
         for ((id, key), refusal) in self.streams {
-            let key = key.or(write_key).unwrap_or_else(|| rule.key_of(id.as_bytes()));
-            let version = database.stream_version(database.partition_of_key(key), &id).await;
+            let place = match key.or(write_key) {
+                Some(key) => Place::Keyed(database.partition_of_key(key)),
+                None => Place::Home(database.local().home_of(&id)),
+            };
+            let version = database.find_version(place, &id).await;
             version.map_err(errors::read_refusal)?.ok_or(refusal)?;
             tokio::task::yield_now().await;
         }
@@ -120,9 +123,7 @@ Command::EWrite(it) => self.add_write(it),
 Command::Subscribe(channels) => {
                 for channel in channels {
                     if let Topic::Stream(id, key) = &channel.topic {
-                        // The parser fills in the key of the whole id, and the database's rule replaces it.
-                        let is_given = *key != default_partition_key(id.as_bytes());
-                        self.add_stream_pattern(id, is_given.then_some(*key));
+self.add_stream_pattern(id, *key);
                     }
                 }
             }

@@ -20,6 +20,7 @@ use crate::base::errors;
 use crate::base::event_view::NANOS_PER_MILLI;
 use crate::base::knobs::{FIRST_TIMES_READ, TIME_RUN_EVENTS};
 use crate::data::store::Store;
+use crate::data::stream_ids::Place;
 use crate::read::timestamp_cache::{SeekStart, SeekTarget};
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
@@ -27,7 +28,10 @@ use crate::serve::shared::Shared;
 use crate::services::users::{Access, User};
 
 pub(crate) fn seek_stream(caller: &Caller<'_>, partition: PartitionId, command: ESeek) -> Work {
-    let searched = (partition, Subject::Stream(command.stream_id.detached()));
+    let searched = (
+        Place::new(partition, command.partition_key),
+        Subject::Stream(command.stream_id.detached()),
+    );
     seek(caller, searched, command.timestamp_ms, None)
 }
 
@@ -35,16 +39,16 @@ pub(crate) fn seek_partition(caller: &Caller<'_>, partition: PartitionId, comman
     let Some(user) = &caller.state.user else { return Work::Done(Refusal::NotLoggedIn.into()) };
     let reads_all = user.prefixes(Access::Read).any(<[u8]>::is_empty);
     let reader = (!reads_all).then(|| Arc::clone(user));
-    seek(caller, (partition, Subject::Partition), command.timestamp_ms, reader)
+    seek(caller, (Place::Keyed(partition), Subject::Partition), command.timestamp_ms, reader)
 }
 
 fn seek(
     caller: &Caller<'_>,
-    searched: SeekTarget,
+    searched: (Place, Subject),
     time_ms: u64,
     reader: Option<Arc<User>>,
 ) -> Work {
-    let (shared, partition) = (Arc::clone(caller.shared), searched.0);
+    let (shared, partition) = (Arc::clone(caller.shared), searched.0.partition());
     let future = Box::pin(async move {
         match find_by_time(&shared, searched, time_ms, reader).await {
             Ok(Some(place)) => Reply::integer(place),
@@ -58,10 +62,14 @@ fn seek(
 /// Returns the position of the first event at or after `time_ms`, reading at most `TIME_RUN_EVENTS` events at a time.
 async fn find_by_time(
     shared: &Shared,
-    searched: SeekTarget,
+    (place, subject): (Place, Subject),
     time_ms: u64,
     reader: Option<Arc<User>>,
 ) -> Result<Option<u64>, ReadError> {
+    let searched = match &subject {
+        Subject::Stream(id) => (shared.database.find(place, id).await?, subject),
+        Subject::Partition => (place.partition(), subject),
+    };
     let SeekStart { next, latest_ms } = shared.timestamps.seek_start(&searched, time_ms);
 
     let by_version = matches!(searched.1, Subject::Stream(_));

@@ -11,6 +11,7 @@ use super::diagnostics::number;
 use crate::base::errors;
 use crate::base::event_view::NANOS_PER_MILLI;
 use crate::data::store::Store;
+use crate::data::stream_ids::Place;
 use crate::serve::handler::Caller;
 use crate::serve::session::{Reply, Work};
 
@@ -23,6 +24,8 @@ pub(crate) fn describe_stream(
     let database = caller.reader().database.clone();
     into_read_work(partition, async move {
         let stream_id = command.stream_id;
+        let partition =
+            database.find(Place::new(partition, command.partition_key), &stream_id).await?;
         let Some(last) =
             first_or_last_event(&database, partition, &stream_id, Direction::Backward).await?
         else {
@@ -61,6 +64,7 @@ pub(crate) fn memory_usage(
 ) -> Work {
     let database = caller.reader().database.clone();
     into_read_work(partition, async move {
+        let partition = database.find(Place::Home(partition), &stream_id).await?;
         let Some(last) = database.stream_version(partition, &stream_id).await? else {
             return Ok(Value::Null);
         };

@@ -3,7 +3,7 @@
 use sierradb_protocol::{PartitionId, Refusal};
 
 use crate::base::errors::internal;
-use crate::serve::handler::append::{AppendKey, build_transaction, queue};
+use crate::serve::handler::append::{build_transaction, queue};
 use crate::serve::handler::explain_duplicate::SubmittedEvents;
 use crate::serve::handler::large_append::{self, is_large};
 use crate::serve::handler::{Caller, Target, run};
@@ -68,18 +68,20 @@ pub(crate) fn execute(
         ExecEntry { command: queued.command, answer }
     });
     let parts = parts.collect();
-    let (Some(key), Some(partition)) = (multi.key, partition) else {
+    let (Some(key), Some(partition)) = (multi.key.take(), partition) else {
         return Work::Done(Reply::Executed(None, parts));
     };
     let events = std::mem::take(&mut multi.events);
     if is_large(&events) {
-        let key = AppendKey::Explicit(key);
         let format = Some(ReplyFormat::Parts(parts));
         return large_append::append(caller, key, partition, events, format);
     }
-    let given =
-        SubmittedEvents::from_append(caller.shared, caller.state.user.as_ref(), key, &events);
-    let key = AppendKey::Explicit(key);
+    let given = SubmittedEvents::from_append(
+        caller.shared,
+        caller.state.user.as_ref(),
+        key.partition_key(),
+        &events,
+    );
     let answer = ReplyFormat::Parts(parts);
     match build_transaction(caller, &key, events.into_iter()) {
         Ok(transaction) => queue(caller, partition, transaction, answer, given),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sierradb::Transaction;
-use sierradb::internal::encode_tags;
+use sierradb::internal::{KeyOrigin, encode_tags};
 use sierradb_io::mutant;
 use sierradb_protocol::command::{EWrite, WriteEvent};
 use sierradb_protocol::{Condition, Key, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
@@ -12,53 +12,56 @@ use uuid::Uuid;
 
 use super::append::{AppendKey, DraftBuilder};
 use super::large_append::{self, QueuedAppend};
-use super::strict_write::{self, KeyConflictCheck};
 use super::write_order::{PositionReply, is_clock_past};
 use super::{Caller, SubmittedEvents, Target};
 use crate::base::errors;
 use crate::base::knobs::{LARGE_APPEND_BYTES, LARGE_APPEND_EVENTS};
+use crate::data::store::Store;
 use crate::serve::session::{ReplyFormat, Work};
 use crate::serve::shared::Shared;
 use crate::services::users::User;
 
 pub(super) fn resolve_target(shared: &Shared, command: &EWrite) -> Result<Target, Refusal> {
-    let rule = shared.database.key_rule();
-    let key = resolve_key(rule, command)?;
-    let partition = shared.database.partition_of_key(key.partition_key());
-    strict_write::require_explicit_key(rule, command)?;
-    Ok(match KeyConflictCheck::for_write(shared, key.partition_key(), command) {
-        Some(lookup) => Target::StrictAppend(key, partition, Box::new(lookup)),
-        None => Target::Append(key, partition),
-    })
+    let database = &shared.database;
+    let origin = if command.is_copy { KeyOrigin::Copied } else { KeyOrigin::Given };
+    let key = match &command.key {
+        Some(Key::Uuid(key)) => AppendKey::Other(*key, origin),
+        Some(Key::Name(name)) => AppendKey::implied(database, name).with_origin(origin),
+        None => implied_key(database, command)?,
+    };
+    let partition = database.partition_of_key(key.partition_key());
+    Ok(Target::Append(key, partition))
 }
 
-/// Returns the partition key of an `EWRITE`. If the request specifies no key, all of its streams must have the same
-/// default key.
-fn resolve_key(rule: KeyRule, command: &EWrite) -> Result<AppendKey, Refusal> {
-    match &command.key {
-        Some(Key::Uuid(key)) => return Ok(AppendKey::Explicit(*key)),
-        Some(Key::Name(name)) => return Ok(AppendKey::for_stream(rule, name)),
-        None => {}
-    }
+/// Returns the key of an `EWRITE` that names none. All of its streams must have the same default key. If it searches events,
+/// that key must be more than the hash of a stream id.
+fn implied_key(database: &Store, command: &EWrite) -> Result<AppendKey, Refusal> {
+    let rule = database.key_rule();
     let mut streams = written_streams(command).chain(checked_streams(command));
     let first = streams.next().ok_or_else(|| errors::internal("EWRITE has no event"))?;
-    let text = rule.text(first.as_bytes());
-    match streams.find(|other| rule.text(other.as_bytes()) != text) {
-        Some(second) => Err(Refusal::DifferentKeys {
-            first: Quoted::new(first.as_bytes()),
-            second: Quoted::new(second.as_bytes()),
-        }),
-        None => Ok(AppendKey::for_stream(rule, first)),
+    if let Some(second) =
+        streams.find(|other| !rule.is_same_key(first.as_bytes(), other.as_bytes()))
+    {
+        let (first, second) = (Quoted::new(first.as_bytes()), Quoted::new(second.as_bytes()));
+        return Err(Refusal::DifferentKeys { first, second });
     }
+    let is_whole_name = |id: &[u8]| rule.text(id) == id && KeyRule::fixed_key(id).is_none();
+    if command.conditions.iter().any(|it| matches!(it, Condition::Absent { .. }))
+        && written_streams(command)
+            .chain(checked_streams(command))
+            .all(|it| is_whole_name(it.as_bytes()))
+    {
+        return Err(Refusal::CheckWithoutKey);
+    }
+    Ok(AppendKey::implied(database, first))
 }
 
-/// Queues an `EWRITE` on its partition, after `lookup` if there is one.
+/// Queues an `EWRITE` on its partition.
 pub(super) fn run(
     caller: &mut Caller<'_>,
     key: AppendKey,
     partition: PartitionId,
     command: EWrite,
-    lookup: Option<Box<KeyConflictCheck>>,
 ) -> Work {
     let mut drafting = DraftBuilder::new(caller.shared, caller.arrival(), &key);
     if !command.conditions.is_empty() {
@@ -67,8 +70,7 @@ pub(super) fn run(
     let size_bytes = size_bytes(&command);
     let cause = command.after.filter(|it| !is_clock_past(caller.shared, *it));
     let write = WriteRequest { key, drafting, command };
-    if lookup.is_some()
-        || cause.is_some()
+    if cause.is_some()
         || write.command.events.len() > LARGE_APPEND_EVENTS.get()
         || size_bytes > LARGE_APPEND_BYTES.get()
     {
@@ -79,7 +81,7 @@ pub(super) fn run(
         let next_id = large_append::generate_ids(caller, drafting, events);
         let (shared, user) = (Arc::clone(caller.shared), caller.state.user.clone());
         let begin = move || write.enqueue(&shared, user.as_ref(), next_id);
-        return large_append::start_offloaded(caller, partition, size_bytes, lookup, cause, begin);
+        return large_append::start_offloaded(caller, partition, size_bytes, cause, begin);
     }
     match write
         .enqueue(caller.shared, caller.state.user.as_ref(), || drafting.generate_id(caller.ids))
@@ -115,7 +117,12 @@ impl WriteRequest {
             }
             false => ReplyFormat::Written(streams),
         };
-        let submitted = SubmittedEvents::from_write(shared, user, key, self.command.events);
+        let submitted = SubmittedEvents::from_write(
+            shared,
+            user,
+            (key, self.command.write_id),
+            self.command.events,
+        );
         let pending = shared.database.begin_append(transaction, self.drafting.arrival());
         Ok(QueuedAppend { pending, format, submitted })
     }
@@ -151,7 +158,7 @@ impl WriteRequest {
         if command.conditions.is_empty() {
             return Ok(transaction);
         }
-        drafting.check_strict_key(key, checked_streams(command))?;
+        drafting.check_single_key(key, checked_streams(command))?;
         let transaction = transaction
             .with_conditions(&command.conditions)
             .map_err(errors::transaction_refusal)?;
@@ -163,11 +170,11 @@ impl WriteRequest {
     }
 }
 
-pub(super) fn written_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
+fn written_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
     command.events.iter().map(|written| &written.event.stream_id)
 }
 
-pub(super) fn checked_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
+fn checked_streams(command: &EWrite) -> impl Iterator<Item = &StreamId> {
     command.conditions.iter().filter_map(|condition| match condition {
         Condition::Stream { stream_id, .. } => Some(stream_id),
         Condition::Absent { .. } => None,

@@ -33,8 +33,8 @@ pub(super) fn of_append(
         event.event_id.iter().for_each(|it| hasher.write(it.as_bytes()));
     });
     let key = match target {
-        Target::Append(key, _) | Target::StrictAppend(key, ..) => key.partition_key(),
-        Target::Transaction(multi, _) => multi.key?,
+        Target::Append(key, _) => key.partition_key(),
+        Target::Transaction(multi, _) => multi.key.as_ref()?.partition_key(),
         _ => return None,
     };
     hasher.write(key.as_bytes());

@@ -19,6 +19,7 @@ mod reply;
 pub(crate) mod reply_queue;
 mod request_log;
 pub(crate) mod state;
+mod stream_use;
 
 pub(crate) use pipeline::Session;
 pub(crate) use reply::{ExecEntry, PendingSubscription, Reply, ReplyFormat};

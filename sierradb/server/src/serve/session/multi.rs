@@ -9,18 +9,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sierradb::internal::KeyOrigin;
 use sierradb::limits::MAX_EVENTS_PER_TRANSACTION;
 use sierradb_protocol::command::{AppendEvent, Command, Spec};
 use sierradb_protocol::{PartitionId, Refusal, StreamId};
-use uuid::Uuid;
 
 use crate::base::clients::Client;
 use crate::base::limits::QUEUED_COMMAND_BYTES;
+use crate::serve::handler::append::AppendKey;
 use crate::serve::shared::Shared;
 
 pub(crate) struct Multi {
     /// The partition key that all queued appends must share, or `None` until the first append is queued.
-    pub(crate) key: Option<Uuid>,
+    pub(crate) key: Option<AppendKey>,
     /// The events of all queued appends, in order.
     pub(crate) events: Vec<AppendEvent>,
     pub(crate) queued: Vec<QueuedCommand>,
@@ -87,7 +88,9 @@ impl Multi {
 
     /// Returns the partition that the transaction writes, or `None` if it has no appends.
     pub(crate) fn partition(&self) -> Option<PartitionId> {
-        self.key.map(|key| self.place.shared.database.partition_of_key(key))
+        self.key
+            .as_ref()
+            .map(|key| self.place.shared.database.partition_of_key(key.partition_key()))
     }
 
     pub(crate) fn has_appends_only(&self) -> bool {
@@ -98,14 +101,17 @@ impl Multi {
         let spec = command.spec();
         let kind = match command {
             Command::EAppend(append) => {
-                let rule = self.place.shared.database.key_rule();
-                let default = || rule.key_of(append.event.stream_id.as_bytes());
-                self.require_same_key(append.partition_key.unwrap_or_else(default))?;
+                let implied =
+                    || AppendKey::implied(&self.place.shared.database, &append.event.stream_id);
+                let key = append.partition_key.map_or_else(implied, AppendKey::given);
+                // The default key holds a view of the request's buffer.
+                let origin = if key.is_implied() { KeyOrigin::Implied } else { KeyOrigin::Given };
+                self.require_same_key(AppendKey::Other(key.partition_key(), origin))?;
                 self.buffer_events(vec![append.event])?;
                 QueuedKind::One
             }
             Command::EMAppend(append) => {
-                self.require_same_key(append.partition_key)?;
+                self.require_same_key(AppendKey::given(append.partition_key))?;
                 let streams = append.events.iter().map(|event| event.stream_id.detached());
                 let streams = streams.collect();
                 self.buffer_events(append.events)?;
@@ -124,8 +130,12 @@ impl Multi {
     }
 
     /// Records the partition key, and fails if an earlier append used a different one.
-    fn require_same_key(&mut self, key: Uuid) -> Result<(), Refusal> {
-        if *self.key.get_or_insert(key) == key { Ok(()) } else { Err(Refusal::NotInTransaction) }
+    fn require_same_key(&mut self, key: AppendKey) -> Result<(), Refusal> {
+        if self.key.as_ref().is_some_and(|it| it.partition_key() != key.partition_key()) {
+            return Err(Refusal::NotInTransaction);
+        }
+        self.key = Some(self.key.take().filter(|it| !it.is_implied()).unwrap_or(key));
+        Ok(())
     }
 
     fn buffer_events(&mut self, events: Vec<AppendEvent>) -> Result<(), Refusal> {

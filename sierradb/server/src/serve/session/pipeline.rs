@@ -31,6 +31,7 @@ use crate::serve::session::repeats::{Admission, RepeatTracker};
 use crate::serve::session::reply_queue::{DataAccess, ReplyQueue, RequestInfo, Work};
 use crate::serve::session::request_log::{self, RequestLogger};
 use crate::serve::session::state::{AppendOrder, ReplyMode, SessionState};
+use crate::serve::session::stream_use::StreamUse;
 use crate::serve::session::{PendingSubscription, Reply, ReplyFormat};
 use crate::serve::shared::Shared;
 use crate::serve::subscription::handle::Subscription;
@@ -86,6 +87,7 @@ struct ScreenedRequest {
 struct WaitingRequest {
     command: Command,
     target: Target,
+    streams: Option<StreamUse>,
 }
 
 impl Session {
@@ -303,19 +305,19 @@ impl Session {
     fn start_or_defer(&mut self, command: Command, now: Mono) {
         let target = match command {
             Command::Exec => handler::transaction::take_exec_target(&mut self.state),
-            Command::EWrite(_) => handler::resolve_target(&self.shared, &command)
-                .skip_lookup(&self.shared, |it| self.replies.can_start(DataAccess::Read(it))),
             _ => handler::resolve_target(&self.shared, &command),
         };
-        if self.can_start(&target) {
-            self.start_request(command, target, now);
+        let streams = StreamUse::of(&self.shared.database, &command, &target);
+        if self.can_start(&target, streams.as_ref()) {
+            self.start_request(command, target, streams, now);
         } else {
-            self.waiting = Some(WaitingRequest { command, target });
+            self.waiting = Some(WaitingRequest { command, target, streams });
         }
     }
 
-    fn can_start(&self, target: &Target) -> bool {
+    fn can_start(&self, target: &Target, streams: Option<&StreamUse>) -> bool {
         self.replies.can_start(target.data_access())
+            && !streams.is_some_and(|it| self.replies.has_rival(it))
             && (self.state.append_order != AppendOrder::On
                 || !target.is_append()
                 || self.replies.has_only_planned_appends())
@@ -454,25 +456,42 @@ impl Session {
 
     fn request_info(&mut self, command: Option<&'static Spec>, started: Mono) -> RequestInfo {
         let (is_muted, dialect) = (self.state.take_muted(), self.state.dialect);
-        RequestInfo { command, started, dialect, is_muted, may_block: false, stream_id: None }
+        RequestInfo {
+            command,
+            started,
+            dialect,
+            is_muted,
+            may_block: false,
+            stream_id: None,
+            streams: None,
+        }
     }
 
     /// Starts the waiting request once it is admitted, or rejects it if its user has lost the permission. Returns
     /// whether either happened.
     fn resume_waiting(&mut self, now: Mono) -> bool {
         let can_start = self.repeat_check.is_none()
-            && self.waiting.as_ref().is_some_and(|it| self.can_start(&it.target));
+            && self
+                .waiting
+                .as_ref()
+                .is_some_and(|it| self.can_start(&it.target, it.streams.as_ref()));
         let Some(waiting) = self.waiting.take_if(|_| can_start) else { return false };
         let is_outdated = self.shared.users.generation() != self.state.generation;
         match is_outdated.then(|| self.check_allowed(&waiting.command)).flatten() {
             Some(refusal) => self.reject(error_reply(&refusal), Some(waiting.command.spec()), now),
-            None => self.start_request(waiting.command, waiting.target, now),
+            None => self.start_request(waiting.command, waiting.target, waiting.streams, now),
         }
         true
     }
 
     /// Starts a request that does not conflict with those in flight.
-    fn start_request(&mut self, mut command: Command, mut target: Target, now: Mono) {
+    fn start_request(
+        &mut self,
+        mut command: Command,
+        mut target: Target,
+        streams: Option<StreamUse>,
+        now: Mono,
+    ) {
         #[cfg(feature = "recompute")]
         self.shared.io.recompute(|_| {
             self.state.check_invariants(&self.shared, &command);
@@ -492,7 +511,7 @@ impl Session {
                 Admission::Refuse(refusal) => target = Target::Refused(refusal),
                 Admission::After(check) => {
                     self.repeat_check = Some(check);
-                    self.waiting = Some(WaitingRequest { command, target });
+                    self.waiting = Some(WaitingRequest { command, target, streams });
                     return;
                 }
             }
@@ -532,7 +551,6 @@ impl Session {
             self.last_command = Some(spec);
             caller.client.record_command(spec.name);
         }
-        self.is_exclusive |= matches!(target, Target::StrictAppend(..));
         let work = handler::run(&mut caller, command, target);
         self.is_closing |= caller.must_close;
         if let Some(repeats) = &mut self.repeats {
@@ -553,7 +571,7 @@ impl Session {
             "pubsub" => pubsub_dialect(self.state.dialect),
             _ => self.state.dialect,
         };
-        self.replies.push(RequestInfo { dialect, is_muted, ..before }, work);
+        self.replies.push(RequestInfo { dialect, is_muted, streams, ..before }, work);
     }
 
     /// Polls the in-flight requests and writes the replies that are ready. Returns whether any progress was made.
@@ -561,7 +579,7 @@ impl Session {
         let has_taken = self.poll_offloaded(context) | self.poll_screened(context);
         self.repeat_check.take_if(|check| check.as_mut().poll(context).is_ready());
         self.replies.poll_reads(context);
-        let first = self.replies.pop_ready(context);
+        let first = self.replies.pop_ready(context, |it| it.repeat(Arc::clone(&self.shared)));
         if first.is_none() && self.waiting.is_none() {
             self.clear_long_lived_users(); // a subscription can end without a request
             return has_taken;
@@ -588,7 +606,8 @@ impl Session {
         let mut due = Some(first);
         let mut subscribed = Vec::new();
         while let Some((ticket, mut reply)) = due {
-            let RequestInfo { command, started, dialect, is_muted, may_block, stream_id } = ticket;
+            let RequestInfo { command, started, dialect, is_muted, may_block, stream_id, .. } =
+                ticket;
             let outcome = RequestOutcome { command, started, status: reply.status() };
             if self.state.append_order == AppendOrder::On
                 && !matches!(outcome.status, RequestStatus::Succeeded)
@@ -638,7 +657,7 @@ impl Session {
             if replies.is_over_budget() {
                 break;
             }
-            due = self.replies.pop_ready(context);
+            due = self.replies.pop_ready(context, |it| it.repeat(Arc::clone(&self.shared)));
         }
         drop(replies);
         tally.flush(&self.shared.metrics);

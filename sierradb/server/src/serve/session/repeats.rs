@@ -18,7 +18,7 @@ use sierradb::internal::Subject;
 use sierradb::{EventRecord, ReadError, ReadRange};
 use sierradb_io::{Fut, Mono, site};
 use sierradb_protocol::command::Command;
-use sierradb_protocol::{PartitionId, Refusal, StreamId};
+use sierradb_protocol::{Refusal, StreamId};
 use uuid::Uuid;
 
 use super::fingerprint;
@@ -28,6 +28,7 @@ use crate::base::lost_replies::{
     AbandonedAppends, AbandonedId, Fingerprint, LostReplies, REPEAT_WINDOW, Sender,
 };
 use crate::data::store::Store;
+use crate::data::stream_ids::Place;
 use crate::serve::handler::Target;
 use crate::serve::shared::Shared;
 
@@ -302,16 +303,16 @@ impl RepeatTracker {
                 stream_id = Some(event.stream_id.detached());
             }
         });
-        let (Target::Append(_, partition)
-        | Target::StrictAppend(_, partition, _)
-        | Target::Transaction(_, Some(partition))) = *target
-        else {
-            return None;
+        let (key, partition) = match target {
+            Target::Append(key, partition) => (&*key, *partition),
+            Target::Transaction(multi, Some(partition)) => (multi.key.as_ref()?, *partition),
+            _ => return None,
         };
+        let place = if key.is_implied() { Place::Home(partition) } else { Place::Keyed(partition) };
         let (shared, stream_id) = (Arc::clone(&self.shared), stream_id?);
         let (first_id, appends) = (first.event_id, Arc::clone(&first.appends));
         Some(Box::pin(async move {
-            let check = has_moved_on(&shared.database, partition, stream_id, first_id, &appends);
+            let check = has_moved_on(&shared.database, place, stream_id, first_id, &appends);
             // If the read fails, the append probably fails too, and its repeat needs the ids.
             if check.await == Ok(true) {
                 appends.is_superseded.store(true, Ordering::Release);
@@ -367,11 +368,12 @@ impl Drop for RepeatTracker {
 /// Whether the event `first_id` is stored, and the last event of its stream is not one of `appends`.
 async fn has_moved_on(
     database: &Store,
-    partition: PartitionId,
+    place: Place,
     stream_id: StreamId,
     first_id: Uuid,
     appends: &AbandonedAppends,
 ) -> Result<bool, ReadError> {
+    let partition = database.find(place, &stream_id).await?;
     if database.read_event_in(partition, first_id).await?.is_none() {
         return Ok(false);
     }

@@ -49,7 +49,7 @@ pub(crate) enum Reply {
     Encoded(BytesMut),
     /// A large encoded value, whose memory is reserved in the server's output budget.
     Leased(Box<LeasedReply>),
-    /// A read that must be retried because there was no memory for its reply. This variant is never written.
+    /// A request that continues once it is the oldest, such as a read without memory for its reply. This variant is never written.
     Postponed(PostponedRead),
     /// The version or sequence that `ESVER` or `EPSEQ` returns.
     Position(Option<u64>),

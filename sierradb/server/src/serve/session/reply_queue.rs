@@ -11,6 +11,7 @@
 //! | append to p | reads of p |
 //! | read of p | appends to p |
 //! | read of all partitions | appends |
+//! | request with a key | requests without one for the [same stream](super::stream_use), and the reverse |
 //! | exclusive ([`DataAccess::Everything`]) | requests of any kind |
 //!
 //! Requests start in order, so a waiting request blocks all later ones. A large append also counts as a read: only its
@@ -34,7 +35,8 @@ use crate::base::knobs::{
     MAX_ACTIVE_READS, MAX_HELD_REPLY_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_TURN_READ_BYTES,
 };
 use crate::base::limits::IMMEDIATE_REPLY_SPEEDUP;
-use crate::serve::handler::SubmittedEvents;
+use crate::serve::handler::{MisplacedAppend, SubmittedEvents};
+use crate::serve::session::stream_use::StreamUse;
 use crate::serve::session::{Reply, ReplyFormat};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +63,7 @@ pub(crate) enum Work {
         /// The events with client-supplied ids, kept to explain a duplicate-id error.
         submitted: Option<Box<SubmittedEvents>>,
     },
-    /// An append that is validated on another thread, and so is queued some time after the request starts.
+    /// An append that is validated on another thread or repeated with another key, and so is queued some time after the request starts.
     LargeAppend {
         future: Fut<'static, Reply>,
         partition: PartitionId,
@@ -92,6 +94,7 @@ pub(crate) struct RequestInfo {
     pub(crate) may_block: bool,
     /// The stream that the request accesses, for the slow log.
     pub(crate) stream_id: Option<StreamId>,
+    pub(super) streams: Option<StreamUse>,
 }
 
 struct Slot {
@@ -117,6 +120,10 @@ pub(crate) struct ReplyQueue {
     turn_bytes: usize,
     /// The slots from this number on hold appends that were planned as soon as they started.
     planned_from: u64,
+    /// The slots from this number on hold no request with a key.
+    keyless_from: u64,
+    /// The slots from this number on hold no request without a key.
+    keyed_from: u64,
 }
 
 impl ReplyQueue {
@@ -168,6 +175,16 @@ impl ReplyQueue {
         }
     }
 
+    /// Whether a request in flight may reach one of `streams` through another partition.
+    pub(super) fn has_rival(&self, streams: &StreamUse) -> bool {
+        let is_rival = |slot: &Slot| {
+            !matches!(slot.work, Work::Done(_))
+                && slot.info.streams.is_some_and(|it| it.conflicts_with(streams))
+        };
+        self.first < if streams.is_keyless { self.keyless_from } else { self.keyed_from }
+            && self.slots.iter().any(is_rival)
+    }
+
     pub(super) fn pending_work(&self) -> impl Iterator<Item = &Work> {
         self.slots.iter().map(|slot| &slot.work)
     }
@@ -176,6 +193,11 @@ impl ReplyQueue {
         let number = self.next_slot_number();
         if !matches!(&work, Work::Append { pending, .. } if pending.is_planned()) {
             self.planned_from = number + 1;
+        }
+        match info.streams {
+            Some(StreamUse { is_keyless: true, .. }) => self.keyed_from = number + 1,
+            Some(_) => self.keyless_from = number + 1,
+            None => {}
         }
         match &work {
             Work::Done(reply) => {
@@ -198,11 +220,35 @@ impl ReplyQueue {
 
     /// Returns the next reply in request order, or `None` if it is not ready. `context` is woken when it may be ready,
     /// provided that the reads were [polled](Self::poll_reads).
-    pub(crate) fn pop_ready(&mut self, context: &mut Context<'_>) -> Option<(RequestInfo, Reply)> {
+    pub(crate) fn pop_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        repeat: impl FnOnce(MisplacedAppend) -> Fut<'static, Reply>,
+    ) -> Option<(RequestInfo, Reply)> {
         let Slot { work, info, .. } = self.slots.front_mut()?;
         let reply = match work {
             Work::Append { pending, format, size_bytes, submitted, partition } => {
                 let Poll::Ready(result) = Pin::new(pending).poll(context) else { return None };
+                if let Err(AppendError::Misplaced { stream_id, expected: key, transaction }) =
+                    result
+                {
+                    let (format, submitted) =
+                        (std::mem::replace(format, ReplyFormat::One), submitted.take());
+                    let (partition, size_bytes, dialect) = (*partition, *size_bytes, info.dialect);
+                    let future = repeat(MisplacedAppend {
+                        stream_id,
+                        key,
+                        transaction,
+                        format,
+                        submitted,
+                        dialect,
+                    });
+                    self.continue_with(
+                        Work::LargeAppend { future, partition, size_bytes },
+                        context,
+                    );
+                    return None;
+                }
                 self.appends -= 1;
                 self.append_bytes -= *size_bytes;
                 if let (Err(AppendError::Duplicate { event_id, .. }), Some(submitted)) =
@@ -211,7 +257,10 @@ impl ReplyQueue {
                     // The error for a duplicate id describes the stored event.
                     let (partition, future) =
                         (*partition, submitted.duplicate_reply(*event_id, *partition));
-                    self.continue_with_read(partition, Box::pin(future), context);
+                    self.continue_with(
+                        Work::Read { future: Box::pin(future), partition: Some(partition) },
+                        context,
+                    );
                     return None;
                 }
                 match (result, std::mem::replace(format, ReplyFormat::One)) {
@@ -222,7 +271,10 @@ impl ReplyQueue {
                                 let position = write.find_position(&result).await;
                                 write.build(result, position, dialect)
                             };
-                            self.continue_with_read(partition, Box::pin(future), context);
+                            self.continue_with(
+                                Work::Read { future: Box::pin(future), partition: Some(partition) },
+                                context,
+                            );
                             return None;
                         };
                         write.build(result, Some(position), dialect)
@@ -242,16 +294,11 @@ impl ReplyQueue {
         Some((slot.info, reply))
     }
 
-    /// Replaces the finished append at the front of the queue with a read that builds its reply. The read is polled on
+    /// Replaces the finished append at the front of the queue with a future that builds its reply. The future is polled on
     /// the next wake-up.
-    fn continue_with_read(
-        &mut self,
-        partition: PartitionId,
-        future: Fut<'static, Reply>,
-        context: &Context<'_>,
-    ) {
+    fn continue_with(&mut self, work: Work, context: &Context<'_>) {
         let Some(slot) = self.slots.front_mut() else { return };
-        slot.work = Work::Read { future, partition: Some(partition) };
+        slot.work = work;
         self.reads.insert(0, self.first);
         context.waker().wake_by_ref();
     }

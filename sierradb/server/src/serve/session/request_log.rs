@@ -59,7 +59,6 @@ pub(crate) fn request_line(command: &Command, target: &Target, rule: KeyRule) ->
     let mut line = JsonLine::new();
     line.text("cmd", command.spec().name);
     if let Target::Append(_, partition)
-    | Target::StrictAppend(_, partition, _)
     | Target::Transaction(_, Some(partition))
     | Target::Read(partition) = target
     {

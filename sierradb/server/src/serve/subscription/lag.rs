@@ -95,6 +95,11 @@ impl<'a> LagTracker<'a> {
         })
     }
 
+    /// Records the partitions that the streams of `sources` have moved to.
+    pub(crate) fn follow(&self, sources: &Sources) {
+        lock(&self.tracked.progress).sources = sources.iter().cloned().collect();
+    }
+
     /// Records that the frames of `batch`, which was read from `source`, are queued.
     pub(crate) fn advance(&self, source: &Source, batch: &SourceBatch) {
         let subscription = &self.tracked.subscription;

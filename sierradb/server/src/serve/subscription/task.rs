@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::Either;
 use sierradb::ReadError;
 use sierradb::internal::{Source, Sources};
+use sierradb_cluster::Recency;
 use sierradb_cluster::limits::LEADER_WAIT;
 use sierradb_io::{mutant, site};
 use sierradb_net::{Encoder, PushClosed};
@@ -19,9 +20,7 @@ use crate::base::errors;
 use crate::base::event_view::view;
 use crate::base::filter_budget::BudgetedSearch;
 use crate::base::limits::{BROKEN_CHANNEL_PAUSE, EXPLAIN_TIMEOUT};
-use crate::read::batch::{
-    SourceBatch, max_batch_events, read_unfiltered, wait_for_events, watch_sources,
-};
+use crate::read::batch::{SourceBatch, max_batch_events, read_unfiltered, watch_sources};
 use crate::read::concurrent::run_lookups;
 use crate::read::past_end::{self, StartPastEnd};
 use crate::read::prefetch::Prefetcher;
@@ -147,12 +146,17 @@ async fn deliver(
     let feed = shared.database.local().watch_all();
     let begun: Vec<u64> = sources.iter().map(|source| source.next).collect();
     let (mut is_caught_up, mut share) = (false, BatchQuota::Full);
-    let watch = watch_sources(&shared.database, sources);
+    let mut watch = watch_sources(&shared.database, sources);
     let mut prefetcher = Prefetcher::new(&shared.reader, search);
     // Programs take each message of a channel for an event, so the next event carries this count.
     let mut untold_trims = 0;
     loop {
         shared.io.chaos(site!("step.subscription_waits")).await;
+        if sources.needs_place(&feed) {
+            Box::pin(place_streams(shared, sources)).await?;
+            watch = watch_sources(&shared.database, sources);
+            position.iter().for_each(|it| it.follow(sources));
+        }
         // The ends of remote partitions are unknown until their watch has begun.
         let starting = watch.as_ref().filter(|it| !is_caught_up && !it.is_ready());
         if !is_caught_up
@@ -163,14 +167,17 @@ async fn deliver(
             probe_corrupt_ends(shared, sources, &begun).await?;
             send_ahead_frame(shared, subscription, sources).await?;
         }
-        let events = wait_for_events(&shared.database, sources, &feed);
+        let events = sources.changed(&feed);
         match starting {
-            None => events.await?,
+            None => events.await,
             Some(watch) => tokio::select! {
                 biased; // an unreachable bucket must not delay the others
-                found = events => found?,
+                () = events => {}
                 () = watch.wait_until_ready() => continue,
             },
+        }
+        if sources.needs_place(&feed) {
+            continue;
         }
         while subscription.credit() == 0 {
             shared.io.mark(site!("subscription.window_full"));
@@ -246,6 +253,21 @@ async fn deliver(
         }
         if turn.passed(batch.next, batch.has_more) {
             shared.io.mark(site!("subscription.overtaken"));
+        }
+    }
+}
+
+/// Moves the streams without a key to the partitions that their pointers name. Waits while a bucket has no leader.
+async fn place_streams(shared: &Shared, sources: &mut Sources) -> Result<(), ReadError> {
+    let (ids, feed) = (shared.database.ids(Recency::Known), shared.database.local().watch_all());
+    loop {
+        let failed = sources.place(&ids, &feed, |it| it.needs_place(&feed)).await;
+        if failed.is_empty() {
+            return Ok(());
+        }
+        match failed.into_iter().find(|it| !matches!(it.1, ReadError::NoLeader { .. })) {
+            Some((_, error)) => return Err(error),
+            None => shared.io.sleep(LEADER_WAIT).await,
         }
     }
 }

@@ -29,7 +29,12 @@ pub(super) async fn find_stream(
     key: Option<Uuid>,
 ) -> Result<(StreamRef, StreamSummary), Refusal> {
     let database = &service.database;
-    let key = key.unwrap_or_else(|| database.key_rule().key_of(stream_id.as_bytes()));
+    let key = match key {
+        Some(key) => key,
+        None => {
+            database.ids(database.now()).key_of(stream_id).await.map_err(errors::read_refusal)?
+        }
+    };
     let stream =
         StreamRef { partition: database.partition_of_key(key).get(), id: stream_id.to_bytes() };
     let step = Step::Describe(stream.clone());

@@ -424,12 +424,14 @@ impl User {
         // Nodes of the previous release compare a digest of this text, so it must not change. The categories that grant
         // `SEEK` grant `SKIP` as well, so it is mentioned only if a rule has separated the two.
         let (seek, skip) = (("EGROUP", "SEEK"), ("EGROUP", "SKIP"));
-        let commands = self.commands.iter().filter(|it| **it != skip);
+        let commands =
+            self.commands.iter().filter(|it| **it != skip && ![it.0, it.1].contains(&"ESTREAMID"));
         let commands = commands.filter(|it| NEW_SUBCOMMANDS.iter().all(|(_, key)| key != *it));
         words.extend(commands.map(|(parent, name)| format!("+{parent}|{name}")));
         if self.commands.contains(&seek) != self.commands.contains(&skip) {
             words.push("skip-differs".to_owned());
         }
+        words.extend(self.command_rules.iter().filter(|it| it.contains("estreamid")).cloned());
         // Each of these is mentioned only if a rule that names it has changed the outcome.
         for (name, key) in NEW_SUBCOMMANDS {
             let others = self.command_rules.iter().filter(|rule| rule.get(1..) != Some(name));

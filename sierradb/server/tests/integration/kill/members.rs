@@ -192,14 +192,10 @@ fn a_joining_node_adopts_the_single_key_rule() {
 
 #[test]
 #[ignore = "slow: .ci/run includes it"]
-fn a_first_node_keeps_strict_keys_off_and_records_its_key_rule_for_backups() {
+fn a_first_node_records_its_key_rule_for_backups() {
     let site = Site::new();
-    let settings = [
-        FIRST,
-        ("SIERRA_REPLICATION_FACTOR", "1"),
-        ("SIERRA_PARTITION_KEY_RULE", "braces"),
-        ("SIERRA_APPEND__STRICT_KEYS", "false"),
-    ];
+    let settings =
+        [FIRST, ("SIERRA_REPLICATION_FACTOR", "1"), ("SIERRA_PARTITION_KEY_RULE", "braces")];
     let first = site.begin(0, &settings).ready();
     run_at(first.addr, "cluster wait").exits(0);
     assert!(ask(first.addr, "EAPPEND order-{7} E KEY other").is_ok());

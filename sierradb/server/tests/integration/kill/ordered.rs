@@ -54,7 +54,7 @@ fn an_upgraded_cluster_enables_its_capabilities_so_that_ordered_reads_need_only_
     let [mut first, second, mut third] = upgraded(&[]);
     append_chain(&second, 0..20);
 
-    let all = "notes order groups redaction trim group-settings";
+    let all = "notes order groups redaction trim group-settings pointers unique-ids";
     until(|| [&first, &second, &third].map(features) == [all; 3]);
 
     third.kill();

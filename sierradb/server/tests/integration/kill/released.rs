@@ -281,9 +281,14 @@ fn backup_from_release_0_5_0_can_be_verified_restored_and_extended() {
     std::fs::File::options().write(true).open(old).unwrap().set_len(70_000).unwrap();
     unpack(SECOND_RELEASE, "single.tar.zst", dir);
     let process = start_node(&dir.join("single"), &GROWN_SETTINGS).ready();
-    Connection::open(process.addr).unwrap().call(&[b"EAPPEND", b"later-1", b"Added"]).unwrap();
+    let mut client = process.resp3();
+    while !client.info("server", "features").contains("unique-ids") {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    client.store("EAPPEND later-1 Added");
     let said = run(dir, &format!("backup backup --server {}", process.addr)).exits(0).stdout;
-    assert!(said.contains("9,095 events; 1 are new"), "{said}");
+    // Three of them are notes, which give the keyed streams their pointers.
+    assert!(said.contains("9,098 events; 4 are new"), "{said}");
     assert_eq!(run(dir, "backup backup --check").exits(0).stdout.matches(", good\n").count(), 3);
 }
 

@@ -214,8 +214,8 @@ fn edits_to_a_single_servers_users_file_reach_backups_and_new_nodes() {
     let mut unit = Unit::new(&[], &[]).started();
     close(&unit);
     ok(&unit, ADMIN, "ACL SETUSER ann on");
-    // No feature flag is set yet, so the server could still join a cluster.
-    assert!(file(&unit, "manifest").contains("requires =\n"));
+    // No note is stored yet, so the server could still join a cluster.
+    assert!(file(&unit, "manifest").contains("requires = unique-ids\n"));
     ok(&unit, ADMIN, "EAPPEND s E");
     assert_eq!(names(&restored(&unit), ADMIN), "admin ann default");
 

@@ -119,7 +119,7 @@ fn a_node_copies_four_buckets_at_once() {
             client
                 .raw(request(&[
                     b"EAPPEND",
-                    b"s",
+                    format!("s{partition}").as_bytes(),
                     b"E",
                     b"PARTITION_KEY",
                     key.as_bytes(),

@@ -130,11 +130,14 @@ fn a_lookup_in_all_buckets_transfers_the_event_once() {
         nodes
             .call(
                 holder,
-                &format!("EAPPEND s E PARTITION_KEY {} EVENT_ID {id} PAYLOAD unique", key(0)),
+                &format!("EAPPEND s E PARTITION_KEY {} EVENT_ID {id} PAYLOAD singular", key(0)),
             )
             .await;
-        assert_eq!(nodes.call(1 - holder, &format!("EGET {id}")).await.string("payload"), "unique");
-        assert_eq!(nodes.net.times_sent("unique"), 1);
+        assert_eq!(
+            nodes.call(1 - holder, &format!("EGET {id}")).await.string("payload"),
+            "singular"
+        );
+        assert_eq!(nodes.net.times_sent("singular"), 1);
     });
 }
 

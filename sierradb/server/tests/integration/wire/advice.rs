@@ -31,7 +31,7 @@ fn write_across_partition_keys_fails_and_explains_that_streams_cannot_change_key
     client.store("EWRITE t EVENT acct-b Credited");
     assert_eq!(["ESVER acct-a", "ESVER acct-b"].map(|it| integer(&client.call(it))), [1, 1]);
     let second = "EWRITE u KEY acct-a CHECK STREAM acct-b empty EVENT acct-b Credited";
-    assert_refused(client, second, warning);
+    assert_refused(client, second, "partition key must be the same");
 }
 
 #[test]

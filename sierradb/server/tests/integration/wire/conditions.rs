@@ -47,7 +47,7 @@ fn a_retry_gets_the_original_reply_without_rechecking_conditions() {
     assert_eq!(Vec::from_iter(tagged.list("tags").iter().map(text)), ["t", "u"]);
     assert_matches!(plain, Value::Map(entries) if entries.len() == 11, "no entry for tags");
 
-    let elsewhere = write(&mut client, &request.replace("KEY k", "KEY other"));
+    let elsewhere = write(&mut client, "w1 KEY other CHECK TAG t EVENT c A");
     assert!(!elsewhere.repeated && elsewhere.events[0].event_id != first.events[0].event_id);
     let with_id = format!("* EVENT s E EVENT_ID {ID}");
     let requests = ["* EVENT s E", "* EVENT s E", &with_id, &with_id];

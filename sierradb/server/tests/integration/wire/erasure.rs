@@ -127,10 +127,11 @@ fn eerasure_requires_its_command_permission_and_read_access_to_all_streams() {
 fn eerase_stream_reports_other_partition_keys_that_have_the_same_stream_id() {
     let (_server, mut client) = connected();
     for key in KEYS {
-        client.call(&format!("EAPPEND customer-7 E PARTITION_KEY {key} PAYLOAD secret"));
+        client
+            .store(&format!("EWRITE * COPY PARTITION_KEY {key} EVENT customer-7 E PAYLOAD secret"));
     }
     client.call(&format!("ETRIM customer-7 BEFORE 1 PARTITION_KEY {}", KEYS[1]));
-    let error = client.refused("EERASE STREAM customer-7");
+    let error = client.refused("EERASE STREAM customer-7 KEY customer-7");
     assert!(error.starts_with("NOTFOUND") && error.contains(KEYS[0]), "{error}");
 
     let request = format!("EERASE STREAM customer-7 PARTITION_KEY {}", KEYS[0]);
@@ -141,7 +142,7 @@ fn eerase_stream_reports_other_partition_keys_that_have_the_same_stream_id() {
     client.call("ACL SETUSER blind on nopass %W~customer-* +eerase");
     client.ok("AUTH blind any");
     assert_eq!(Erased::read(&client.call(&request)).map(|it| it.other_keys), Ok(Vec::new()));
-    assert!(!client.refused("EERASE STREAM customer-7").contains(KEYS[0]));
+    assert!(!client.refused("EERASE STREAM customer-7 KEY customer-7").contains(KEYS[0]));
 }
 
 #[test]

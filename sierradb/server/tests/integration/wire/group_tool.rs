@@ -32,7 +32,7 @@ fn read(client: &mut Client) -> GroupBatch {
 
 /// Appends two events to a stream, parks the stream at its first event, and returns the partition id.
 fn park(client: &mut Client, key: &str, stream: &str, reason: &str) -> i64 {
-    let write = ["EWRITE", "*", "KEY", key, "EVENT", stream, "E", "EVENT", stream, "E"];
+    let write = ["EWRITE", "*", "COPY", "KEY", key, "EVENT", stream, "E", "EVENT", stream, "E"];
     let partition = client.call_words(&write.map(str::as_bytes)).int("partition_id");
     let batch = read(client);
     let (number, sequence) = (batch.delivery.number, batch.events[0].partition_sequence);

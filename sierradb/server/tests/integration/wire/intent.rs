@@ -77,7 +77,7 @@ fn a_copy_of_events_can_have_any_stream_id_and_name() {
     let copy = |nth| format!("EVENT_ID 00000000-0000-0000-0000-00000000000{nth} TIMESTAMP 5");
     client.store(&format!("EMAPPEND {KEY} TAG E {} DATA {{}} {}", copy(1), copy(2)));
     client.store("EAPPEND ann E");
-    client.store(&format!("EWRITE * PARTITION_KEY {KEY} EVENT ann E TAG t {}", copy(3)));
+    client.store(&format!("EWRITE * COPY PARTITION_KEY {KEY} EVENT ann E TAG t {}", copy(3)));
 }
 
 #[test]

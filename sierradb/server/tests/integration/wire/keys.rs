@@ -1,6 +1,4 @@
-//! Tests the key rules, `KEY`, `append.strict_keys`, strict writes and `EWRITTEN`.
-
-use std::assert_matches;
+//! Tests the key rules, `KEY`, and `EWRITTEN`.
 
 use sierradb_protocol::Value;
 use sierradb_protocol::id::default_partition_key;
@@ -94,39 +92,12 @@ fn startup_fails_if_the_partition_key_rule_was_changed() {
 }
 
 #[test]
-fn strict_keys_refuses_a_partition_key_not_derived_from_the_stream_id() {
-    let (_server, mut client) = connected_with(&format!("{BRACES}\n[append]\nstrict_keys = true"));
-    let (own, other) = (key("7"), key("8"));
-    let expected = format!("INVALIDARG stream 'order-{{7}}' belongs to key {own}, not {other}");
-    let requests = |name: &str| {
-        [
-            format!("EAPPEND order-{{7}} A PARTITION_KEY {}", key(name)),
-            format!("EMAPPEND {} a{{{name}}} A order-{{7}} A", key(name)),
-            format!("EWRITE * KEY {name} EVENT a{{{name}}} A EVENT order-{{7}} A"),
-        ]
-    };
-    for request in requests("8") {
-        assert_eq!(client.refused(&request), expected);
-    }
-    for request in ["MULTI", &requests("8")[0]] {
-        client.call(request);
-    }
-    assert_matches!(client.call("EXEC"), Value::Error { .. });
-    assert_eq!(integer(&client.call("DBSIZE")), 0);
-    for request in requests("7") {
-        client.store(&request);
-    }
-}
-
-#[test]
 fn under_the_single_rule_a_transfer_and_a_unique_name_each_take_one_write() {
     let dir = &TestDir::new();
     let first = Process::start(dir, &[("SIERRA_PARTITION__KEY_RULE", "single")]);
     first.resp3().store("EAPPEND alice Opened");
     first.resp3().store("EAPPEND bob Opened");
     first.kill();
-    let (code, line) = refused(dir, &SERVE, &[("SIERRA_APPEND__STRICT_KEYS", "false")]);
-    assert!(code != 0 && line.contains("append.strict_keys"), "{line}");
 
     let server = Process::start(dir, &[]);
     let client = &mut server.resp3();
@@ -156,11 +127,7 @@ fn under_the_single_rule_a_transfer_and_a_unique_name_each_take_one_write() {
 #[test]
 fn the_single_rule_refuses_settings_that_contradict_it() {
     let flags = [&SERVE[..], &["--key-rule", "single"]].concat();
-    for setting in [
-        ("SIERRA_PARTITION__COUNT", "4"),
-        ("SIERRA_BUCKET__COUNT", "2"),
-        ("SIERRA_APPEND__STRICT_KEYS", "false"),
-    ] {
+    for setting in [("SIERRA_PARTITION__COUNT", "4"), ("SIERRA_BUCKET__COUNT", "2")] {
         let (code, line) = refused(&TestDir::new(), &flags, &[setting]);
         assert!(code != 0 && line.contains("\"single\" requires"), "{line}");
     }
@@ -173,7 +140,8 @@ fn commands_for_one_stream_accept_the_name_of_a_key() {
     for read in ["ESCAN s", "ESCAN s - +", "ESVER s", "ESINFO s", "ESEEK s TIME 0"] {
         let named = client.call(&format!("{read} KEY a{{7}}"));
         assert_eq!(named, client.call(&format!("{read} PARTITION_KEY {}", key("7"))));
-        assert_ne!(named, client.call(read));
+        assert_eq!(named, client.call(read));
+        assert_ne!(named, client.call(&format!("{read} KEY 8")));
         client.fails(&format!("{read} KEY"), "INVALIDARG missing value for KEY");
         client.fails(&format!("{read} PARTITION_KEY {} KEY 7", key("7")), "INVALIDARG key already");
     }
@@ -197,10 +165,10 @@ fn a_write_never_addresses_a_second_stream() {
             "KEY bank CHECK STREAM ann empty EVENT new E",
             "KEY bank EVENT ann E EVENT ann E EXPECTED_VERSION 0",
         ] {
-            client.fails(&write(rest), "INVALIDARG stream 'ann' exists under its default key");
+            client.fails(&write(rest), "INVALIDARG partition key must be the same");
         }
         client.fails(&write("CHECK TAG t EVENT new E"), "INVALIDARG a CHECK searches");
-        client.store(&write("KEY bank CHECK TAG t EVENT bob E EXPECTED_VERSION 0 EVENT bob E"));
+        client.store(&write("KEY bank CHECK TAG t EVENT bob E EXPECTED_VERSION 1 EVENT bob E"));
         assert_eq!(client.store(&early).list("events")[0].int("stream_version"), 0);
         client.fails("EWRITE * CHECK TAG t STRICT EVENT new E", "INVALIDARG STRICT must come");
         assert_eq!(client.call("ESVER ann KEY bank"), Value::Null);

@@ -75,7 +75,11 @@ fn ordered_read_returns_sequential_appends_in_order_for_any_page_size_and_after_
     assert_replays(&mut client, 140);
 
     let info = text(&client.call("INFO server"));
-    assert!(info.contains("\r\nfeatures:\r\n"), "a single node needs no feature: {info}");
+    let features = client.info("server", "features");
+    assert_eq!(
+        features, "notes pointers unique-ids",
+        "a single node needs no feature for the order"
+    );
     assert!(info.contains("\r\norder_clock_ahead_ms:"), "{info}");
 }
 

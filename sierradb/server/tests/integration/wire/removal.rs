@@ -59,9 +59,11 @@ fn invalid_removal_command_removes_no_events_and_sets_no_feature_flag() {
     let (_server, mut client) = start(&[]);
     let id = append(&mut client, &["s"], 2).remove(0);
     for key in [ID, KEY] {
-        client.call(&format!("EAPPEND twin E EVENT_ID {ID} PARTITION_KEY {key} PAYLOAD kept"));
+        client.store(&format!(
+            "EWRITE * COPY PARTITION_KEY {key} EVENT twin E EVENT_ID {ID} PAYLOAD kept"
+        ));
     }
-    let before = client.call("EALL 0");
+    let (before, features) = (client.call("EALL 0"), client.info("server", "features"));
     for (request, error) in [
         (&*format!("EERASE {id} {KEY}"), "NOTFOUND event"),
         (&format!("EERASE {id} PARTITION_KEY {KEY}"), "NOTFOUND event"),
@@ -88,7 +90,7 @@ fn invalid_removal_command_removes_no_events_and_sets_no_feature_flag() {
     assert_eq!(dry_run(&mut client, "s COUNT 1"), (1, 10));
     assert_eq!(rules(&mut client), []);
     assert_eq!(client.call("EALL 0"), before);
-    assert!(text(&client.call("INFO server")).contains("features:\r\n"));
+    assert_eq!(client.info("server", "features"), features);
 
     erase(&mut client, &format!("{ID} {ID} PARTITION_KEY {KEY}"), 1);
     let payloads = [ID, KEY].map(|key| {
@@ -134,8 +136,7 @@ fn removal_requires_the_command_permission_and_write_access_to_the_stream() {
 
 #[test]
 fn eerase_also_erases_trimmed_events_and_announces_each_erased_event_id_once() {
-    let (_server, mut client) =
-        start(&[SMALL_STEPS, "strict_keys = true\n[partition]\nkey_rule = 'braces'"]);
+    let (_server, mut client) = start(&[SMALL_STEPS, "[partition]\nkey_rule = 'braces'"]);
     let ids = append(&mut client, &["user-{7}"], 100);
     assert_eq!(integer(&client.call("ETRIM user-{7} BEFORE 100")), 100);
     erase(&mut client, &format!("STREAM user-{{7}} REASON {}", "x".repeat(255)), 100);

@@ -114,10 +114,20 @@ fn import_gives_specific_hints_for_foreign_export_formats() {
 }
 
 #[test]
-fn import_error_explains_a_collision_of_equal_stream_ids_in_one_partition() {
-    let (old, new) =
-        (TestServer::start(), TestServer::with("[partition]\ncount = 1\n[bucket]\ncount = 1"));
-    old.resp3().call("EWRITE * KEY user-1 EVENT customer-7 A");
-    old.resp3().call("EWRITE * KEY user-2 EVENT customer-7 A");
-    import(&new, &dump(&old, &[]), &[]).exits(3).reports("another partition.count");
+fn import_stores_two_streams_with_one_id_only_with_keep_keys_and_in_two_partitions() {
+    let (old, new) = (TestServer::start(), TestServer::start());
+    old.resp3().store("EWRITE * KEY user-1 EVENT customer-7 A");
+    old.resp3().store("EWRITE * COPY KEY user-2 EVENT customer-7 B");
+    old.resp3().store("EWRITE * KEY user-2 EVENT customer-7 C");
+    let file = dump(&old, &[]);
+    import(&new, &file, &[]).exits(3).reports("add --keep-keys");
+    import(&new, &file, &["--keep-keys"]).exits(0);
+    assert_eq!(new.resp3().call("ESVER customer-7 KEY user-2"), Value::Integer(1));
+    let small = TestServer::with(
+        "[partition]
+count = 1
+[bucket]
+count = 1",
+    );
+    import(&small, &file, &["--keep-keys"]).exits(3).reports("another partition.count");
 }

@@ -320,9 +320,8 @@ fn rerunning_an_interrupted_import_applies_the_missing_trims_and_erasures() {
 }
 
 #[test]
-fn import_preserves_erasures_with_strict_keys_enabled() {
-    let strict = "[append]\nstrict_keys = true";
-    let (old, new) = (TestServer::with(strict), TestServer::with(strict));
+fn import_preserves_erasures_under_the_single_rule() {
+    let (old, new) = (TestServer::with(super::keys::SINGLE), TestServer::with(super::keys::SINGLE));
     let mut client = old.resp3();
     send(&mut client, "EWRITE * EVENT customer-7 Registered TAG ada PAYLOAD secret");
     send(&mut client, "EERASE STREAM customer-7");

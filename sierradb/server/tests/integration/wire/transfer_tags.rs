@@ -83,7 +83,11 @@ fn import_under_a_different_key_rule_changes_partition_keys_only_with_rekey() {
     };
     convert(&converted, &dumped);
     assert_eq!(version(&converted, "order-{7}"), Value::Integer(1));
-    assert_eq!(version(&converted, "order-{8}"), Value::Null, "a chosen key stays");
+    assert_eq!(
+        version(&converted, "order-{8} KEY chosen"),
+        Value::Integer(0),
+        "a chosen key stays"
+    );
     convert(&back, &dump(&converted, &[]));
     assert_eq!(history(&dump(&back, &[])), history(&dumped));
 }

@@ -225,7 +225,7 @@ impl Client<'_> {
 
     fn channel_starts(&self, channel: &Channel) -> Result<StartPositions, Refusal> {
         let sources = match &channel.topic {
-            Topic::Stream(id, key) => vec![Source::stream(self.world, id, Some(*key))],
+            Topic::Stream(id, key) => vec![Source::stream(self.world, id, *key)],
             Topic::Partition(it) => {
                 vec![Source::partition(it.resolve(self.world.partitions)?.get())]
             }

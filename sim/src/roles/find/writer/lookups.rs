@@ -1,58 +1,74 @@
-//! Checks the two lookups that belong to writes: that of a write for its streams, and `EWRITTEN`.
+//! Checks the two lookups that belong to writes: that of a write for its stream ids, and `EWRITTEN`.
 
+use futures_util::future::try_join_all;
 use sierradb_io::Prng;
 use sierradb_protocol::command::{Command, EWrite, EWritten};
 use sierradb_protocol::reply::Written;
-use sierradb_protocol::{
-    Condition, ErrorCode, ExpectedVersion, Key, PartitionId, Quoted, Refusal, StreamId, Value,
-};
+use sierradb_protocol::{Condition, ErrorCode, ExpectedVersion, Key, Refusal, StreamId, Value};
 use uuid::Uuid;
 
 use super::{SentWrite, Write, Writer};
+use crate::disks::DurableView;
 use crate::oracle::ledger::OpOutcome;
 use crate::oracle::order::check_position;
 use crate::roles::commands::appends::checked_streams;
-use crate::roles::find::keys::default_key;
+use crate::roles::find::keys::{check_stream, default_key};
 use crate::roles::find::vocabulary::{KeyGroup, stream_id};
 use crate::roles::link::Link;
 use crate::violation::{CheckResult, require};
 use crate::workload::replies;
 
 impl Writer<'_> {
-    /// Creates a stream under its default key, and then writes or checks it under another key. That must fail,
-    /// unless it retries a write that was sent before the stream existed.
-    pub(in crate::roles::find) async fn test_strict_write(&self, rng: &mut Prng) -> CheckResult {
-        let (env, topic) = (self.words.env, self.words.random_key_group(rng));
+    /// Creates a new id under several keys at once. Some writes only check it, and so leave a claim without a stream. Then
+    /// appends to the winner and reads it without a key.
+    pub(in crate::roles::find) async fn contest_id(&self, rng: &mut Prng) -> CheckResult {
+        let (env, world) = (self.words.env, &self.words.env.ctx.world);
         let stream = stream_id(&format!("own{}.{}", env.number, self.next_serial()));
-        let (key, partition) = self.default_location(&stream);
-        if partition == topic.partition && key != topic.key {
-            return Ok(()); // the store refuses this without a lookup
-        }
-        let (mut plain, mut strict) =
-            (self.unconditional_write(topic, rng), self.unconditional_write(topic, rng));
-        plain.key = None;
-        plain.events.iter_mut().for_each(|it| it.event.stream_id = stream.clone());
-        match strict.events.last_mut().filter(|_| rng.chance(1, 2)) {
-            Some(last) => last.event.stream_id = stream.clone(),
-            None => strict.conditions.push(Condition::Stream {
-                stream_id: stream.clone(),
-                expected: ExpectedVersion::Empty,
-            }),
-        }
-        let earlier = match rng.chance(1, 3) {
-            true => self.submit(|| self.register(strict.clone(), topic.key, false), rng).await?,
-            false => None,
+        let rivals =
+            (0..rng.between(2, 4)).map(|_| self.create_id(&stream, Prng::new(rng.next_u64())));
+        let writes = try_join_all(Vec::from_iter(rivals)).await?;
+        world.read_disks()?;
+        let winner = {
+            let disk_log = world.disk_log.borrow();
+            let (ids, is_cluster) = (&disk_log.stream_ids, world.disks.may_roll_back());
+            ids.holders(stream.as_bytes())
+                .next()
+                .filter(|_| ids.is_final(stream.as_bytes(), disk_log.notes(), is_cluster))
         };
-        let Some(created) = self.submit(|| self.register(plain, key, false), rng).await? else {
+        let is_observed = |it: &(u16, _)| {
+            world.ledger.borrow().version_floor(&(it.0, stream.as_str().to_owned())) > 0
+        };
+        let Some((partition, key)) = winner.filter(|it| writes.contains(&true) && is_observed(it))
+        else {
             return Ok(());
         };
-        let must_fail =
-            earlier.is_none() && key != topic.key && self.outcome(&created) == OpOutcome::Stored;
-        let write = || earlier.unwrap_or_else(|| self.register(strict, topic.key, false));
-        let Some(write) = self.submit(write, rng).await? else { return Ok(()) };
-        require(!must_fail || self.outcome(&write) != OpOutcome::Stored, "keys", "forked", || {
-            format!("a strict write used {stream} under the key {}, not {key}", topic.key)
-        })
+        env.ctx.count("find: contested ids");
+        let mut keyless = self.unconditional_write(self.words.random_key_group(rng), rng);
+        keyless.key = None;
+        keyless.events.iter_mut().for_each(|it| it.event.stream_id = stream.clone());
+        self.submit(|| self.register(keyless, Uuid::from_u128(key), false), rng).await?;
+        let Some(mut link) = env.connect_any(rng).await else { return Ok(()) };
+        check_stream(self.words, &mut link, (partition, stream.as_str()), rng).await
+    }
+
+    /// Writes or checks `stream` under a random key. Returns whether the write was stored.
+    async fn create_id(&self, stream: &StreamId, mut rng: Prng) -> CheckResult<bool> {
+        let (rng, stream_id) = (&mut rng, stream.clone());
+        let topic = self.words.random_key_group(rng);
+        let (mut write, mut key) = (self.unconditional_write(topic, rng), topic.key);
+        if rng.chance(1, 4) {
+            write
+                .conditions
+                .push(Condition::Stream { stream_id, expected: ExpectedVersion::Empty });
+        } else {
+            write.events.iter_mut().for_each(|it| it.event.stream_id = stream.clone());
+            if rng.chance(1, 3) {
+                key = default_key(self.words.env.spec(), stream.as_str());
+                write.key = Some(Key::Uuid(key));
+            }
+        }
+        let write = self.submit(|| self.register(write, key, false), rng).await?;
+        Ok(write.is_some_and(|it| self.outcome(&it) == OpOutcome::Stored))
     }
 
     /// Looks up a write right after its reply, and then some earlier writes.
@@ -78,18 +94,18 @@ impl Writer<'_> {
         let (env, request) = (self.words.env, &sent.write.request);
         let written = request.events.iter().map(|it| &it.event.stream_id);
         let mut streams = written.chain(checked_streams(&request.conditions));
-        let is_named = |id: &&StreamId| {
-            text == Refusal::SecondStream { stream_id: Quoted::new(id.as_bytes()) }.to_string()
-        };
-        let Some(stream) = streams.find(is_named) else {
+        if !text.starts_with("partition key must be the same") {
             return env.allows_read_error(code, text, false);
+        }
+        env.ctx.world.read_disks()?;
+        env.ctx.count("find: other keys");
+        let (disk_log, got) = (env.ctx.world.disk_log.borrow(), sent.write.key);
+        let is_told = |(_, key)| {
+            let expected = Uuid::from_u128(key);
+            expected != got && text == Refusal::OtherPartitionKey { expected, got }.to_string()
         };
-        let ((key, partition), world) = (self.default_location(stream), &env.ctx.world);
-        world.read_disks()?;
-        env.ctx.count("find: strict refusals");
-        let exists =
-            !world.disk_log.borrow().event_ids(partition, Some(&stream.to_bytes())).is_empty();
-        Ok(exists && key != sent.write.key && !sent.attempt.was_stored)
+        let is_taken = streams.any(|id| disk_log.stream_ids.holders(id.as_bytes()).any(is_told));
+        Ok(is_taken && request.key.is_some() && !sent.attempt.was_stored)
     }
 
     async fn check_written(&self, link: &mut Link, write: &Write) -> CheckResult {
@@ -149,11 +165,5 @@ impl Writer<'_> {
 
     fn outcome(&self, write: &Write) -> OpOutcome {
         self.words.env.ctx.world.ledger.borrow().op(write.model.op).outcome
-    }
-
-    /// Returns the default key of `stream`, and its partition.
-    fn default_location(&self, stream: &StreamId) -> (Uuid, u16) {
-        let key = default_key(self.words.env.spec(), stream.as_str());
-        (key, PartitionId::of_key(key, self.words.env.ctx.world.partitions).get())
     }
 }

@@ -59,6 +59,8 @@ pub(in crate::cli::tool) struct Append {
     /// The events: at least one, all with the same partition key.
     pub(in crate::cli::tool) lines: Vec<EventLine>,
     pub(in crate::cli::tool) bytes: usize,
+    /// Whether the append may create a second stream with an id.
+    pub(in crate::cli::tool) is_copy: bool,
 }
 
 /// A batch of appends, in the order of the input file.
@@ -273,7 +275,7 @@ impl Batcher {
             }
             _ => {
                 self.end_transaction();
-                self.open = Some(Append { lines: vec![line], bytes });
+                self.open = Some(Append { lines: vec![line], bytes, is_copy: false });
             }
         }
         if self.open.as_ref().is_some_and(Append::is_single) {
@@ -310,7 +312,7 @@ impl Batcher {
 
 impl Append {
     pub(in crate::cli::tool) fn new(lines: Vec<EventLine>) -> Self {
-        Self { bytes: lines.iter().map(EventLine::size_bytes).sum(), lines }
+        Self { bytes: lines.iter().map(EventLine::size_bytes).sum(), lines, is_copy: false }
     }
 
     /// Returns the line number of the first event.
@@ -323,31 +325,33 @@ impl Append {
         Some(PartitionId::of_key(first.partition_key, partition_count))
     }
 
-    /// Returns whether the append must be sent as `EWRITE`. That is the case if an event has tags, or has an event name
+    /// Returns whether the append must be sent as `EWRITE`. That is the case for a copy, or if an event has tags, or has an event name
     /// or stream id that `EAPPEND` or `EMAPPEND` would parse as an option keyword.
     pub(in crate::cli::tool) fn needs_ewrite(&self) -> bool {
-        self.lines.iter().any(|line| {
-            // All fields are listed, so that a new field which only `EWRITE` can carry is not dropped silently.
-            let EventLine {
-                event,
-                tags,
-                number: _,
-                partition_key: _,
-                input_key: _,
-                transaction_id: _,
-                version: _,
-                has_derived_id: _,
-                kind: _,
-                is_ordered: _,
-                position: _,
-                marks: _,
-            } = line;
-            let is_option = |word: &&str| {
-                event.event_name.as_str() == *word
-                    || self.lines.len() > 1 && event.stream_id.as_str().eq_ignore_ascii_case(word)
-            };
-            !tags.is_empty() || OPTION_WORDS.iter().any(is_option)
-        })
+        self.is_copy
+            || self.lines.iter().any(|line| {
+                // All fields are listed, so that a new field which only `EWRITE` can carry is not dropped silently.
+                let EventLine {
+                    event,
+                    tags,
+                    number: _,
+                    partition_key: _,
+                    input_key: _,
+                    transaction_id: _,
+                    version: _,
+                    has_derived_id: _,
+                    kind: _,
+                    is_ordered: _,
+                    position: _,
+                    marks: _,
+                } = line;
+                let is_option = |word: &&str| {
+                    event.event_name.as_str() == *word
+                        || self.lines.len() > 1
+                            && event.stream_id.as_str().eq_ignore_ascii_case(word)
+                };
+                !tags.is_empty() || OPTION_WORDS.iter().any(is_option)
+            })
     }
 
     /// Returns whether `EALL ORDERED` must return this append after the append that precedes it in the input.

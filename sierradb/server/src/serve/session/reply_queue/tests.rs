@@ -6,7 +6,15 @@ use super::*;
 
 fn ticket() -> RequestInfo {
     let (command, started, dialect) = (None, Mono(0), Dialect::Resp3);
-    RequestInfo { command, started, dialect, is_muted: false, may_block: false, stream_id: None }
+    RequestInfo {
+        command,
+        started,
+        dialect,
+        is_muted: false,
+        may_block: false,
+        stream_id: None,
+        streams: None,
+    }
 }
 
 fn done(number: u64) -> Work {
@@ -24,7 +32,7 @@ fn poll(order: &mut ReplyQueue) -> Vec<u64> {
     let mut context = Context::from_waker(Waker::noop());
     order.poll_reads(&mut context);
     let mut delivered = Vec::new();
-    while let Some((_, reply)) = order.pop_ready(&mut context) {
+    while let Some((_, reply)) = order.pop_ready(&mut context, |_| unreachable!()) {
         let Reply::Position(Some(number)) = reply else { panic!("{reply:?}") };
         delivered.push(number);
     }
@@ -89,7 +97,7 @@ fn remaining_replies_stay_in_order_after_a_partial_drain() {
     (0..5).for_each(|number| order.push(ticket(), done(number)));
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..2 {
-        assert!(order.pop_ready(&mut context).is_some());
+        assert!(order.pop_ready(&mut context, |_| unreachable!()).is_some());
     }
     assert_eq!(poll(&mut order), [2, 3, 4]);
 }

@@ -132,8 +132,9 @@ fn a_dump_with_another_key_rule_is_refused() {
 fn rekey_refuses_to_merge_two_streams_and_names_both() {
     let (old, new) = (TestServer::start(), TestServer::with(SINGLE));
     let mut client = old.resp3();
-    let keys = ["user-1", "user-2"]
-        .map(|key| client.store(&format!("EAPPEND cart E KEY {key}")).string("partition_key"));
+    let keys = ["user-1", "user-2"].map(|key| {
+        client.store(&format!("EWRITE * COPY KEY {key} EVENT cart E")).string("partition_key")
+    });
     let dumped = dump(&old, &[]);
     let cause =
         format!("key {} on line 1 and one with {}, and --rekey would merge", keys[0], keys[1]);
