@@ -161,7 +161,8 @@ pub(super) fn run_scenario(
             }
             let saved = Map::from_iter([
                 ("proxies".to_owned(), session.addresses(usize::MAX)),
-                ("driver".to_owned(), session.program.name.into()),
+                ("count".to_owned(), own_case("COUNT", *index).into()),
+                ("event".to_owned(), own_case("EVENT", *index).into()),
                 ("one".to_owned(), r#"{"amount":1}"#.into()),
                 ("authority".to_owned(), database.dir.join(AUTHORITY).display().to_string().into()),
             ]);
@@ -181,6 +182,15 @@ pub(super) fn run_scenario(
         }
     }
     Ok(())
+}
+
+/// Returns a spelling of `keyword` that only the session `index` uses. Keywords ignore case, and stream ids do not.
+fn own_case(keyword: &str, index: usize) -> String {
+    let spell = |(at, letter): (usize, char)| match index >> at & 1 {
+        0 => letter,
+        _ => letter.to_ascii_lowercase(),
+    };
+    keyword.char_indices().map(spell).collect()
 }
 
 fn run_once(

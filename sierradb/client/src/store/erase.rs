@@ -35,8 +35,16 @@ pub(super) async fn erase_stream(
     loop {
         // The events go first, so that later loads cannot save another snapshot of them.
         let events = send(scope, words!["EERASE", "STREAM", stream], Some(stream), reason).await?;
-        let ErasedSnapshots { mut replies, shared_count } =
+        let ErasedSnapshots { mut replies, mut shared_count } =
             erase_snapshots(scope, stream, reason).await?;
+        // A store without a key may have saved the snapshots under the default key of their stream.
+        let is_only = events.other_streams == 0 && events.unchecked_partitions == 0;
+        if is_only && scope.key.is_some() && replies.pop_if(|it| it.other_streams > 0).is_some() {
+            let plain = KeyedSession { key: None, ..scope.clone() };
+            let erased = erase_snapshots(&plain, stream, reason).await?;
+            replies.extend(erased.replies);
+            shared_count += erased.shared_count;
+        }
         replies.insert(0, events);
         if replies.iter().any(|it| it.unreadable > 0) {
             let message = format!(

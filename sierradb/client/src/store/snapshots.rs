@@ -225,10 +225,9 @@ async fn scan_newest(scope: &KeyedSession, snapshots: &str) -> Result<EventBatch
 /// Returns the other scope in which the stream can have snapshots. A stream with its default key can be loaded with and
 /// without `keyed`. Without it, the snapshots get the default key of their own stream.
 pub(super) fn other_scope(scope: &KeyedSession, stream: &str) -> Option<KeyedSession> {
-    let snapshots = snapshot_stream(stream);
-    let [own, events, snapshots] = [scope.key.as_deref().unwrap_or(stream), stream, &snapshots]
-        .map(|name| scope.session.key_rule.text(name.as_bytes()));
-    (own == events && events != snapshots)
+    let is_default =
+        |name: &str| scope.session.key_rule.is_same_key(name.as_bytes(), stream.as_bytes());
+    (is_default(scope.key.as_deref().unwrap_or(stream)) && !is_default(&snapshot_stream(stream)))
         .then(|| KeyedSession { key: scope.key.is_none().then(|| stream.into()), ..scope.clone() })
 }
 

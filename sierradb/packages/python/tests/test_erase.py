@@ -40,11 +40,14 @@ class EraseTest(StoreTestCase):
         with Server() as server, connect(server.address, events=[]) as store:
             store.call("EAPPEND", "a", "Joined")
             store.call("EAPPEND", "snapshot-a", "Snapshot", "KEY", "a")
-            store.call("EAPPEND", "snapshot-a", "Snapshot")
+            store.call(
+                "EWRITE", "*", "COPY", "KEY", "snapshot-a", "EVENT", "snapshot-a", "Snapshot"
+            )
             with self.assertNoLogs("sierradb", "WARNING"):
                 store.erase("a")
             store.call("EAPPEND", "b", "Joined")
-            store.call("EAPPEND", "snapshot-b", "Snapshot", "KEY", "other")
+            store.call("EAPPEND", "snapshot-b", "Snapshot")
+            store.call("EWRITE", "*", "COPY", "KEY", "other", "EVENT", "snapshot-b", "Snapshot")
             with self.assertLogs("sierradb", "WARNING"):
                 store.erase("b")
 

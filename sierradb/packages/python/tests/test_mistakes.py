@@ -30,15 +30,15 @@ class MistakesTest(StoreTestCase):
         self.assertTrue(caught.exception.already_exists)
 
     def test_checks_after_a_matching_append_warn_once(self) -> None:
-        def decide(check: str, tx: Transaction) -> None:
-            tx.append("a", CLAIM)
+        def decide(check: str, stream: str, tx: Transaction) -> None:
+            tx.append(stream, CLAIM)
             getattr(tx, check)(tags="email:ada")
 
         warnings = warnings_of(self)
         for check, advice in (("require_none", "before append"), ("query", "leaves out")):
-            for key in "12":
-                receipt = self.store.keyed(check + key).transact(partial(decide, check))
-                self.assertEqual(receipt.versions, {"a": 0})
+            for key in (f"{check}1", f"{check}2"):
+                receipt = self.store.keyed(key).transact(partial(decide, check, key))
+                self.assertEqual(receipt.versions, {key: 0})
             self.assert_one(warnings, advice)
 
     def test_a_condition_for_each_of_many_events_is_checked_quickly(self) -> None:

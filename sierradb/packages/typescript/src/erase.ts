@@ -19,7 +19,14 @@ export async function erase(scope: Scope, stream: string, options: { reason?: st
   for (let deadline; ; await client.pause(POLL_MS)) {
     // The events go first, so that later loads cannot save another snapshot of them.
     const replies = [await send(scope, stream, ["STREAM", stream], options.reason)];
+    const isOnly = !replies.some((reply) => reply.other_streams || reply.unchecked_partitions);
     replies.push(...(await eraseSnapshots(scope, stream, options.reason)));
+    const left = replies.at(-1);
+    // A store without a key may have saved the snapshots under the default key of their stream.
+    if (isOnly && scope.key !== undefined && left?.other_streams) {
+      left.other_streams = 0;
+      replies.push(...(await eraseSnapshots({ client, key: undefined }, stream, options.reason)));
+    }
     if (replies.some((reply) => reply.unreadable)) {
       const problem = `failed to erase corrupt events of stream '${stream}'`;
       throw new Unavailable(`${problem}: repair the data, and repeat the call`, { code: "READERR" });

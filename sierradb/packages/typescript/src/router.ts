@@ -6,6 +6,8 @@ import * as limits from "./limits.js";
 import type { Text } from "./link.js";
 
 const KEY_NAMESPACE = Buffer.from("219bd637e27953e99e2beabe5d9120cc", "hex");
+const TENANT = /^@([\w.-]{1,64})\//;
+const TENANT_MARK = "\0"; // No name contains it.
 // Every hash reuses this buffer. It cuts off only names that the server refuses.
 const hashInput = Buffer.concat([KEY_NAMESPACE, Buffer.alloc(limits.STREAM_BYTES_MAX)]);
 
@@ -42,15 +44,18 @@ export class Layout {
 
   /** Returns the part of a name that decides its key. */
   keyText(name: string): string {
+    const tenant = TENANT.exec(name)?.[1];
+    if (tenant) return TENANT_MARK + tenant;
     if (this.isSingle) return "";
     return (this.#rule === "braces" && /^[^{]*\{([^}]+)\}/.exec(name)?.[1]) || name;
   }
 
-  /** Returns the key of a name, which is a UUID of version 5. */
+  /** Returns the key of a name, which is a UUID of version 5, or of version 8 for a tenant. */
   keyUuid(name: string): string {
-    const hex = hashKey(this.keyText(name));
+    const text = this.keyText(name);
+    const [hex, version] = [hashKey(text), text.startsWith(TENANT_MARK) ? 8 : 5];
     const variant = (8 | (parseInt(hex.charAt(16), 16) & 3)).toString(16);
-    return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-5${hex.slice(13, 16)}-${variant}${hex.slice(17, 20)}-${hex.slice(20, 32)}`;
+    return `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${version}${hex.slice(13, 16)}-${variant}${hex.slice(17, 20)}-${hex.slice(20, 32)}`;
   }
 
   #bucketOfKey(text: string): number {
@@ -63,6 +68,7 @@ export class Layout {
 }
 
 function hashKey(text: string): string {
+  if (text.startsWith(TENANT_MARK)) return Buffer.from("tnnt").toString("hex") + hash("sha1", text.slice(1));
   return hash("sha1", hashInput.subarray(0, KEY_NAMESPACE.length + hashInput.write(text, KEY_NAMESPACE.length)));
 }
 

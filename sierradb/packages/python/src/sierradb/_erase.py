@@ -23,7 +23,12 @@ async def erase(client: Client, key: str | None, stream: str, reason: str | None
     while True:
         # The events go first, so that later loads cannot save another snapshot of them.
         replies = [await _send(client, key, stream, ("STREAM", stream), reason)]
+        is_only = not replies[0].keys() & {b"other_streams", b"unchecked_partitions"}
         replies += await _erase_snapshots(client, key, stream, reason)
+        # A store without a key may have saved the snapshots under the default key of their stream.
+        if is_only and key is not None and replies[-1].get(b"other_streams"):
+            replies[-1][b"other_streams"] = 0
+            replies += await _erase_snapshots(client, None, stream, reason)
         if any(b"unreadable" in reply for reply in replies):
             raise Unavailable(
                 f"failed to erase corrupt events of stream {stream!r}: "

@@ -5,6 +5,7 @@ Threads share a router without a lock. A race can only cause a forwarded request
 
 import hashlib
 import math
+import re
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from ._options import Address
 from ._runtime import Job, Runtime
 
 _KEY_NAMESPACE = bytes.fromhex("219bd637e27953e99e2beabe5d9120cc")
+_TENANT = re.compile(r"@([A-Za-z0-9._-]{1,64})/")
+_TENANT_MARK = "\0"  # no name contains it
 
 Target = str | int | None
 """The name of the key or stream that a request addresses, or its partition."""
@@ -42,6 +45,8 @@ class Layout:
 
     def key_text(self, name: str) -> str:
         """Returns the part of a name that decides its key."""
+        if tenant := _TENANT.match(name):
+            return _TENANT_MARK + tenant[1]
         if self._has_braces:
             inner, brace, _ = name.partition("{")[2].partition("}")
             return inner if inner and brace else name
@@ -49,7 +54,9 @@ class Layout:
 
     def key_uuid(self, name: str) -> bytes:
         """Returns the key of a name, as the server sends it."""
-        return str(UUID(bytes=_hash(self.key_text(name))[:16], version=5)).encode()
+        text = self.key_text(name)
+        uuid = str(UUID(bytes=_hash(text)[:16], version=5))
+        return (f"{uuid[:14]}8{uuid[15:]}" if text.startswith(_TENANT_MARK) else uuid).encode()
 
     def _bucket_of_key(self, text: str) -> int:
         uuid = _hash(text)
@@ -58,6 +65,9 @@ class Layout:
 
 
 def _hash(key_text: str) -> bytes:
+    if key_text.startswith(_TENANT_MARK):
+        tenant = key_text[1:].encode(errors="replace")
+        return b"tnnt" + hashlib.sha1(tenant, usedforsecurity=False).digest()
     name = _KEY_NAMESPACE + key_text.encode(errors="replace")
     return hashlib.sha1(name, usedforsecurity=False).digest()
 
