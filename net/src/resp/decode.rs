@@ -31,7 +31,7 @@ pub enum AuthState {
 ///
 /// Requests that arrived together borrow from one buffer, which avoids reference counting per request. The reference
 /// count is incremented only for arguments that a command retains.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Decoder {
     /// Bytes received after `frame`.
     buffer: BytesMut,

@@ -52,7 +52,7 @@ enum ScanStage {
 }
 
 /// An incremental scanner for one request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Scanner {
     stage: ScanStage,
     /// The offset of the element being scanned: a line, a type byte or an argument's content.

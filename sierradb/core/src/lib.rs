@@ -74,7 +74,7 @@ pub use base::{id, limits};
 pub use follow::Follower;
 pub use sierradb_protocol::{
     Condition, CurrentVersion, EventName, ExpectedVersion, Filter, FilterError, Key, KeyRule,
-    PartitionId, PartitionSelector, Selector, StreamId,
+    PartitionId, PartitionSelector, Selector, StreamId, Tenant,
 };
 pub use store::database::Database;
 pub use verify::dump::{DumpItem, OnItem, dump_segment};

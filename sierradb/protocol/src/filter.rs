@@ -10,8 +10,10 @@ use bytes::Bytes;
 use crate::limits::{
     ALTERNATIVES_MAX, CONDITIONS_MAX, SELECTOR_VALUES_MAX, TAG_MAX_BYTES, TAGS_MAX,
 };
+use crate::prefix;
 use crate::quote::Quoted;
 use crate::stream_id::StreamId;
+use crate::tenant::tenant_of;
 use crate::version::ExpectedVersion;
 
 /// The maximum number of tags, of names and of prefixes that a `Selector`'s `Display` output lists.
@@ -38,7 +40,7 @@ pub enum FilterError {
 pub struct Selector {
     /// The event names to match. An event must have one of them.
     pub names: Vec<Bytes>,
-    /// The stream id prefixes to match. An event's stream id must start with one of them.
+    /// The stream id prefixes to match. An event's stream id must start with one of them. `@*/` stands for any tenant.
     pub prefixes: Vec<Bytes>,
     /// The tags to match. An event must have all of them.
     pub tags: Vec<Bytes>,
@@ -80,7 +82,7 @@ impl Selector {
     pub fn matches(&self, stream_id: &[u8], name: &[u8], has_tag: impl Fn(&[u8]) -> bool) -> bool {
         (self.names.is_empty() || self.names.iter().any(|it| it == name))
             && (self.prefixes.is_empty()
-                || self.prefixes.iter().any(|it| stream_id.starts_with(it)))
+                || self.prefixes.iter().any(|it| prefix::matches(it, stream_id)))
             && self.tags.iter().all(|tag| has_tag(tag))
     }
 
@@ -164,6 +166,32 @@ impl Filter {
     /// Returns true if the filter has no effect on a read.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the name of a tenant if the filter matches only streams of that tenant.
+    pub fn only_tenant(&self) -> Option<&[u8]> {
+        let name = tenant_of(self.alternatives.first()?.prefixes.first()?)?;
+        let is_inside = |Selector { prefixes, .. }: &Selector| {
+            !prefixes.is_empty() && prefixes.iter().all(|it| tenant_of(it) == Some(name))
+        };
+        self.alternatives.iter().all(is_inside).then_some(name)
+    }
+
+    /// Returns the filter for those of its events whose ids begin with a tenant's prefix, unless there can be none.
+    pub fn within(&self, tenant_prefix: &str) -> Option<Self> {
+        let narrow = |selector: &Selector| {
+            if selector.prefixes.is_empty() {
+                return Some(selector.clone().prefix(tenant_prefix));
+            }
+            let within = |it: &Bytes| prefix::within(it, tenant_prefix.as_bytes());
+            let prefixes =
+                Vec::from_iter(selector.prefixes.iter().filter_map(within).map(Bytes::from));
+            (!prefixes.is_empty()).then(|| Selector { prefixes, ..selector.clone() })
+        };
+        let everything = self.alternatives.is_empty().then(Selector::new);
+        let alternatives =
+            Vec::from_iter(self.alternatives.iter().chain(&everything).filter_map(narrow));
+        (!alternatives.is_empty()).then_some(Self { alternatives, ..*self })
     }
 
     /// Validates the filter's alternatives.

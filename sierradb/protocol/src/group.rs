@@ -6,8 +6,10 @@ use crate::limits::{CONSUMER_NAME_MAX_BYTES, GROUP_NAME_MAX_BYTES};
 use crate::parse_error::ParseError;
 use crate::partition::PartitionId;
 use crate::quote::Quoted;
+use crate::tenant::local_name;
 
-/// The name of a consumer group: ASCII letters, digits, `-`, `_`, `.` and `:`.
+/// The name of a consumer group: ASCII letters, digits, `-`, `_`, `.` and `:`. That of a tenant's group begins with
+/// `@<tenant>/`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupName(String);
 
@@ -20,7 +22,8 @@ impl GroupName {
     pub fn new(name: impl AsRef<[u8]>) -> Result<Self, ParseError> {
         let name = name.as_ref();
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.:".contains(it);
-        let text = validate_name(name, GROUP_NAME_MAX_BYTES, is_allowed);
+        let text = validate_name(local_name(name), GROUP_NAME_MAX_BYTES, is_allowed)
+            .map(|_| String::from_utf8_lossy(name).into_owned());
         text.map(Self).ok_or_else(|| ParseError::InvalidGroupName { word: Quoted::new(name) })
     }
 

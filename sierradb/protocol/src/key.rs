@@ -19,11 +19,11 @@ pub enum Key {
 }
 
 impl Key {
-    /// Returns the partition key as a UUID. For `Key::Name` this hashes the entire name, so callers must first apply
+    /// Returns the partition key as a UUID. For `Key::Name` this follows the rule `whole-name`, so callers must first apply
     /// the database's [`KeyRule`], which may select only a part of the name.
     pub fn uuid(&self) -> Uuid {
         match self {
-            Self::Name(name) => default_partition_key(name.as_bytes()),
+            Self::Name(name) => KeyRule::WholeName.key_of(name.as_bytes()),
             Self::Uuid(key) => *key,
         }
     }
@@ -96,11 +96,10 @@ impl KeyRule {
     /// the key is fixed. A UUID key is returned unchanged.
     pub fn resolve(self, key: &Key) -> Key {
         let Key::Name(name) = key else { return key.clone() };
-        if let Some(fixed) = Self::fixed_key(name.as_bytes()) {
-            return Key::Uuid(fixed);
-        }
-        let text = bytes::Bytes::copy_from_slice(self.text(name.as_bytes()));
-        StreamId::from_bytes(text)
-            .map_or_else(|_| Key::Uuid(self.key_of(name.as_bytes())), Key::Name)
+        let (name, text) = (name.as_bytes(), self.text(name.as_bytes()));
+        // The text in braces can look like the id of a tenant's stream.
+        let is_hashed = Self::fixed_key(name).or_else(|| Self::fixed_key(text)).is_none();
+        let text = StreamId::from_bytes(bytes::Bytes::copy_from_slice(text)).ok();
+        text.filter(|_| is_hashed).map_or_else(|| Key::Uuid(self.key_of(name)), Key::Name)
     }
 }

@@ -105,3 +105,6 @@ pub const TENANT_MAX_BYTES: usize = 64;
 
 /// The most ids in a reply to `ESTREAMID LIST`.
 pub const AMBIGUOUS_IDS_MAX: u64 = 1_000;
+
+/// The maximum number of tenants in one reply of `ETENANT LIST`.
+pub const LISTED_TENANTS_MAX: u64 = 10_000;

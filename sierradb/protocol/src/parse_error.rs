@@ -13,8 +13,8 @@ use crate::field::{EventField, FIELD_COUNT};
 use crate::filter::FilterError;
 use crate::limits::{
     CLIENT_NAME_MAX_BYTES, CONSUMER_NAME_MAX_BYTES, ERASE_IDS_MAX, ERASE_REASON_MAX_BYTES,
-    GROUP_NAME_MAX_BYTES, PASSWORD_MAX_BITS, STREAM_ID_MAX_BYTES, TIMESTAMP_MAX_MS,
-    WRITE_ID_MAX_BYTES,
+    GROUP_NAME_MAX_BYTES, PASSWORD_MAX_BITS, STREAM_ID_MAX_BYTES, TENANT_MAX_BYTES,
+    TIMESTAMP_MAX_MS, WRITE_ID_MAX_BYTES,
 };
 use crate::quote::Quoted;
 use crate::stream_id::{EventNameError, StreamIdError};
@@ -187,6 +187,10 @@ pub enum ParseError {
     )]
     InvalidGroupName { word: Quoted },
     #[error(
+        "invalid tenant {word}: expected a name of 1 to {TENANT_MAX_BYTES} ASCII letters, digits, '.', '_' or '-', without '@' and '/'"
+    )]
+    InvalidTenant { word: Quoted },
+    #[error(
         "invalid consumer name {word}: expected 1 to {CONSUMER_NAME_MAX_BYTES} bytes of UTF-8 without control characters"
     )]
     InvalidConsumerName { word: Quoted },
@@ -333,6 +337,7 @@ impl ParseError {
             | Self::NoWriteId
             | Self::InvalidWriteId { .. }
             | Self::InvalidGroupName { .. }
+            | Self::InvalidTenant { .. }
             | Self::InvalidConsumerName { .. }
             | Self::MissingGroupStart
             | Self::MissingSeekStart

@@ -13,6 +13,7 @@ use crate::parse_error::SuggestionSuffix;
 use crate::partition::{NoSuchPartition, PartitionId};
 use crate::quote::Quoted;
 use crate::stream_id::StreamId;
+use crate::tenant::Tenant;
 use crate::value::Sink;
 use crate::version::{CurrentVersion, ExpectedVersion};
 
@@ -80,6 +81,14 @@ pub enum Refusal {
         "User {user} has no permissions to read all streams that this request can return: name specific streams, or grant the user ~*"
     )]
     StreamsDenied { user: String },
+    #[error(
+        "User {user} has no permissions outside its tenant: begin the name of a group with @<tenant>/, and give each filter and CHECK such a PREFIX"
+    )]
+    OutsideTenant { user: String },
+    #[error(
+        "User {user} has no permissions outside its tenant: omit the key, and give a write id instead of an EVENT_ID of UUID version 8"
+    )]
+    IdsDenied { user: String },
     #[error("User {user} has no permissions to read the stream of this event")]
     EventDenied { user: String },
     #[error("User {user} has no permissions to append to the stream of event {event_id}")]
@@ -114,7 +123,7 @@ pub enum Refusal {
     #[error("sequence {from} is beyond the end of partition {partition}")]
     BeyondEnd { partition: PartitionId, from: u64 },
     #[error(
-        "streams {first} and {second} have different keys, but a write has only one: write to them separately. An existing stream cannot change its key, so give the write a KEY only if all of its streams are new or were created with that key. In a database created with --key-rule single, a write can span any streams"
+        "streams {first} and {second} have different keys, but a write has only one. Streams that change together must belong to one tenant, as @main/a and @main/b do. An existing stream cannot change its key, so write to such streams separately"
     )]
     DifferentKeys { first: Quoted, second: Quoted },
     #[error("stream {stream_id} belongs to key {expected}, not {got}")]
@@ -127,6 +136,18 @@ pub enum Refusal {
         "a CHECK searches only the events of the write's key, and this write names none: give the same KEY to all writes that the CHECK must see"
     )]
     CheckWithoutKey,
+    #[error("tenant {tenant} is closed for writes; an administrator can open it with ETENANT OPEN")]
+    TenantClosed { tenant: Tenant },
+    #[error("tenant {tenant} has no events; ETENANT LIST shows the tenants")]
+    NoSuchTenant { tenant: Tenant },
+    #[error(
+        "a group of tenant {tenant} can read only its streams: give each alternative of the filter PREFIX @{tenant}/ or a longer one"
+    )]
+    GroupOutsideTenant { tenant: Tenant },
+    #[error(
+        "stream {stream_id} belongs to the server, which changes it for ETENANT and EERASE. A handler should skip the events whose names begin with 'sierradb.'"
+    )]
+    ServerStream { stream_id: Quoted },
     #[error(
         "{word} is neither an option of {command} nor an existing stream ({hint}). If it is a stream id, create that stream first, with EAPPEND and the same key"
     )]
@@ -446,6 +467,8 @@ impl Refusal {
             | Self::LocalOnly
             | Self::StreamDenied { .. }
             | Self::StreamsDenied { .. }
+            | Self::OutsideTenant { .. }
+            | Self::IdsDenied { .. }
             | Self::EraseDenied { .. }
             | Self::PrefixDenied { .. }
             | Self::EventDenied { .. } => ErrorCode::NoPerm,
@@ -467,6 +490,9 @@ impl Refusal {
             | Self::ForeignKey { .. }
             | Self::AmbiguousId { .. }
             | Self::CheckWithoutKey
+            | Self::TenantClosed { .. }
+            | Self::GroupOutsideTenant { .. }
+            | Self::ServerStream { .. }
             | Self::OptionAsStream { .. }
             | Self::OptionAsEvent { .. }
             | Self::PayloadAsName { .. }
@@ -512,6 +538,7 @@ impl Refusal {
             Self::NoSuchSubscription
             | Self::NoSuchEvent { .. }
             | Self::NoSuchStream { .. }
+            | Self::NoSuchTenant { .. }
             | Self::StreamUnderOtherKey { .. }
             | Self::NoSuchRule { .. }
             | Self::NoSuchGroup { .. }

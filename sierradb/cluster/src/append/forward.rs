@@ -529,6 +529,7 @@ fn is_conflict(error: &AppendError) -> bool {
             | AppendError::Duplicate { .. }
             | AppendError::KeyMismatch { .. }
             | AppendError::Misplaced { .. }
+            | AppendError::TenantClosed { .. }
             | AppendError::ConditionFailed { .. }
             | AppendError::BeyondEnd { .. }
     )

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sierradb::internal::BackupReports;
 use sierradb::{
     AppendError, AppendResult, AppendedEvent, CurrentVersion, ExpectedVersion, PartitionId,
-    ReadError, StreamId,
+    ReadError, StreamId, Tenant,
 };
 use smallvec::SmallVec;
 use uuid::Uuid;
@@ -348,6 +348,9 @@ pub(crate) enum WireAppendError {
     NoLeader {
         bucket_id: u16,
     },
+    TenantClosed {
+        tenant: String,
+    },
 }
 
 impl From<ExpectedVersion> for WireExpected {
@@ -428,6 +431,9 @@ impl WireAppendError {
                 Self::KeyMismatch { stream_id, expected, got }
             }
             AppendError::NoLeader { bucket_id, .. } => Self::NoLeader { bucket_id },
+            AppendError::TenantClosed { tenant } => {
+                Self::TenantClosed { tenant: tenant.to_string() }
+            }
             AppendError::TooLarge { size_bytes, limit_bytes } => {
                 Self::TooLarge { size_bytes, limit_bytes }
             }
@@ -488,6 +494,9 @@ impl WireAppendError {
             Self::NotLeader { bucket_id } => AppendError::NotLeader { bucket_id },
             Self::NoLeader { bucket_id } => {
                 AppendError::NoLeader { bucket_id, waited: std::time::Duration::ZERO }
+            }
+            Self::TenantClosed { tenant } => {
+                AppendError::TenantClosed { tenant: Tenant::new(tenant).ok()? }
             }
             Self::Unread { bucket_id, segment, offset, cause } => {
                 AppendError::Read(ReadError::Damaged { bucket_id, segment, offset, cause })

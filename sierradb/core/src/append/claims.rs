@@ -24,6 +24,8 @@ pub(crate) struct Claims {
     next_ticket: u64,
     /// The number of claims after the last sweep.
     swept_len: usize,
+    /// The last ticket that may use an anticipated claim.
+    kept_until: u64,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,12 @@ impl Claims {
             Claim { want, last_ticket: ticket, state: State::Queued }
         });
         claim.last_ticket = claim.last_ticket.max(ticket);
+    }
+
+    /// Queues the claim of an append that has yet to arrive, and keeps its verdict for the next few thousand appends.
+    pub(crate) fn anticipate(&mut self, key: ClaimKey) {
+        self.kept_until = self.next_ticket + 4 * KEPT_VERDICTS.get() as u64;
+        self.predict(key, Want::Claim, self.kept_until);
     }
 
     /// Returns the verdict for the append with `ticket`. If there is none, makes sure that it is requested.
@@ -117,6 +125,14 @@ impl Claims {
         self.all.clear();
         self.queue.clear();
         self.swept_len = 0;
+    }
+
+    /// Forgets the claims when no append waits, except for anticipated ones.
+    pub(super) fn rest(&mut self) {
+        match self.next_ticket < self.kept_until {
+            true => self.sweep(self.next_ticket),
+            false => self.clear(),
+        }
     }
 
     /// Forgets the claims that only appends before `oldest_ticket` have needed, if there are many.

@@ -7,7 +7,8 @@
 //! 2. the [conditions] of the transaction;
 //! 3. that each stream's partition key matches that of the stream's first event;
 //! 4. the expected version of each event, counting earlier events of the same transaction;
-//! 5. that the [ids] of new streams name no stream in another partition.
+//! 5. that the transaction's tenant is not closed;
+//! 6. that the [ids] of new streams name no stream in another partition.
 //!
 //! If a check needs data from disk, the planner returns [`PlanOutcome::NeedsLookup`]. The caller reads the data and
 //! plans again with the resulting [`LookupResults`].
@@ -20,12 +21,14 @@
 
 pub(crate) mod conditions;
 pub(crate) mod ids;
+mod tenants;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use sierradb_io::Map;
 use sierradb_protocol::{ExpectedVersion, PartitionId, StreamId};
 use smallvec::SmallVec;
 use uuid::Uuid;
@@ -171,6 +174,8 @@ pub(crate) struct Planner {
     pub(crate) salts: Option<SaltGenerator>,
     pub(crate) ids: Option<IdCheck>,
     pub(crate) claims: Claims,
+    /// The keys of some tenants that are open, counting the entries in flight.
+    open_tenants: Map<Uuid, ()>,
 }
 
 /// Where the committed log of a bucket ends.
@@ -234,6 +239,7 @@ impl Planner {
             salts: None,
             ids: None,
             claims: Claims::default(),
+            open_tenants: sierradb_io::map(hash_seed),
         }
     }
 
@@ -256,6 +262,7 @@ impl Planner {
     pub(crate) fn reset(&mut self, end: PlanStart) {
         self.overlay.clear();
         self.claims.clear();
+        self.open_tenants.clear();
         self.generated_in_flight.clear();
         self.next_index = end.last_index + 1;
         self.next_sequences = end.next_sequences;
@@ -296,6 +303,7 @@ impl Planner {
                 return Err(outcome);
             }
         };
+        self.check_open(&mut attempt)?;
         self.check_ids(&mut attempt, &events)?;
         if let Some(claim) = pointer::fenced_by(transaction) {
             self.claims.cancel(&claim);

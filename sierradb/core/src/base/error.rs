@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sierradb_io::DiskError;
+use sierradb_protocol::tenant::Tenant;
 use sierradb_protocol::{
     CurrentVersion, EventNameError, ExpectedVersion, FilterError, StreamId, Syntax, quote_word,
 };
@@ -90,6 +91,9 @@ pub enum AppendError {
     /// server then append it with that key, so applications never see this error.
     #[error("stream {stream_id} has the partition key {expected}")]
     Misplaced { stream_id: StreamId, expected: Uuid, transaction: Box<Transaction> },
+    /// An operator has closed the tenant of the transaction's streams.
+    #[error("tenant {tenant} is closed for writes")]
+    TenantClosed { tenant: Tenant },
     /// The transaction is invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidTransaction),
@@ -176,6 +180,7 @@ impl AppendError {
             | Self::Duplicate { .. }
             | Self::KeyMismatch { .. }
             | Self::Misplaced { .. }
+            | Self::TenantClosed { .. }
             | Self::Invalid(_)
             | Self::TooLarge { .. }
             | Self::FileLimit

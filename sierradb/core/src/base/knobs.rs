@@ -24,6 +24,9 @@ sierradb_io::knobs! {
     /// A bucket forgets the verdicts that no waiting append needs once it has this many.
     KEPT_VERDICTS: usize = 1_024, least 1;
 
+    /// The most tenants of which a bucket remembers that they are open.
+    KEPT_OPEN_TENANTS: usize = 65_536, least 1;
+
     /// The number of streams that the backfill of pointers reads at a time.
     BACKFILL_PAGE_STREAMS: usize = 1_024, least 2;
 

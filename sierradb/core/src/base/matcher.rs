@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_protocol::Selector;
+use sierradb_protocol::prefix::after_any_tenant;
+use sierradb_protocol::tenant::split_tenant;
 use smallvec::SmallVec;
 
 /// The maximum number of filter alternatives (selectors) in one [`Matcher`].
@@ -18,6 +20,8 @@ pub(crate) const MATCHER_WIDTH: usize = u64::BITS as usize;
 pub(crate) struct Matcher {
     names: PatternTable,
     prefixes: PatternTable,
+    /// What follows `@*/` in the prefixes that match in every tenant.
+    local_prefixes: PatternTable,
     tags: PatternTable,
     /// The number of different tags of each selector.
     tag_counts: Vec<usize>,
@@ -48,7 +52,11 @@ impl Matcher {
         assert!(selectors.len() <= MATCHER_WIDTH, "{} selectors need more bits", selectors.len());
         let tags = PatternTable::new(selectors.iter().map(|it| &it.tags));
         let count = |nth| tags.sorted.iter().filter(|it| it.has_selector(nth)).count();
+        let local = |it: &Bytes| after_any_tenant(it).map(|rest| it.slice_ref(rest));
+        let local: Vec<Vec<_>> =
+            selectors.iter().map(|it| it.prefixes.iter().filter_map(local).collect()).collect();
         Self {
+            local_prefixes: PatternTable::new(local.iter()).link_prefixes(),
             names: PatternTable::new(selectors.iter().map(|it| &it.names)),
             prefixes: PatternTable::new(selectors.iter().map(|it| &it.prefixes)).link_prefixes(),
             tag_counts: (0..selectors.len()).map(count).collect(),
@@ -67,7 +75,12 @@ impl Matcher {
         let named = self.names.find_exact(name).map_or(0, |it| it.selectors);
         let mut left = self.names.unrestricted | named;
         if left != 0 {
-            let prefixed = self.prefixes.longest_prefix_of(stream_id).map_or(0, |it| it.selectors);
+            let mut prefixed = self.prefixes.selectors_of(stream_id);
+            if !self.local_prefixes.sorted.is_empty()
+                && let Some((_, name)) = split_tenant(stream_id)
+            {
+                prefixed |= self.local_prefixes.selectors_of(name);
+            }
             left &= self.prefixes.unrestricted | prefixed;
         }
         let mut found: SmallVec<&Pattern, 8> = SmallVec::new();
@@ -124,8 +137,10 @@ impl PatternTable {
         self.sorted.get(self.count_up_to(text).checked_sub(1)?).filter(|it| it.text == text)
     }
 
-    fn longest_prefix_of(&self, text: &[u8]) -> Option<&Pattern> {
-        self.sorted.get(self.longest_prefix_index(self.count_up_to(text), text)?)
+    /// Returns a bitmask of the selectors that list a prefix of `text`.
+    fn selectors_of(&self, text: &[u8]) -> u64 {
+        let longest = self.longest_prefix_index(self.count_up_to(text), text);
+        longest.and_then(|at| self.sorted.get(at)).map_or(0, |it| it.selectors)
     }
 
     /// Returns the index of the longest value that is a prefix of `text`. `count` is the number of values `<= text`.
@@ -159,9 +174,11 @@ mod tests {
 
     use super::*;
 
-    /// Generates short strings of `a` and `b`, so that they are often equal or prefixes of each other.
+    /// Generates short strings of `a` and `b`, some in a tenant, so that they are often equal or prefixes of each other.
     fn text() -> impl Strategy<Value = Bytes> {
-        vec(b'a'..=b'b', 1..5).prop_map(Bytes::from)
+        let start = prop::sample::select(["", "", "@a/", "@b/", "@*/"].as_slice());
+        (start, vec(b'a'..=b'b', 0..4))
+            .prop_map(|(start, it)| [start.as_bytes(), &it].concat().into())
     }
 
     fn selector() -> impl Strategy<Value = Selector> {

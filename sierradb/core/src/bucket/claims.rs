@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use sierradb_protocol::PartitionId;
+use sierradb_protocol::{PartitionId, StreamId};
 
 use super::state::Bucket;
 use crate::base::error::AppendError;
@@ -13,6 +13,11 @@ use crate::base::knobs::{CLAIM_BATCH_IDS, CLAIM_BATCHES_AT_ONCE};
 use crate::base::pointer::{IdRequest, Verdict};
 
 impl Bucket {
+    pub(crate) fn claim_ahead(&self, partition: PartitionId, id: &StreamId) {
+        self.admission().claims().anticipate((partition, id.detached()));
+        self.claims_wake.notify_one();
+    }
+
     /// Never returns.
     pub(super) async fn run_claims(&self, partition_count: u16) {
         let mut running = FuturesUnordered::new();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use sierradb_io::{Probe, Site};
 use sierradb_protocol::StreamId;
 use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::tenant::local_name;
 use uuid::Uuid;
 
 use super::state::Bucket;
@@ -55,7 +56,9 @@ impl Bucket {
             }
             let query = RowQuery {
                 names: vec![class_hash(seed, TermKind::Name, &event.name)],
-                prefixes: vec![PrefixQuery::new(seed, &event.stream_id)],
+                prefixes: [&event.stream_id, local_name(&event.stream_id)]
+                    .map(|it| PrefixQuery::new(seed, it))
+                    .into(),
                 since_ns: event.timestamp_ns,
             };
             let has_row = index.find_by_rows(partition, &query, sequence).contains(&sequence);

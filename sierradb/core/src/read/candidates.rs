@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use sierradb_protocol::prefix::{InTenants, literal_part};
+use sierradb_protocol::tenant::tenant_key;
 use sierradb_protocol::{PartitionId, Selector};
 use tokio::task::yield_now;
 
@@ -81,7 +83,7 @@ pub(super) struct Candidates<'a> {
     /// The sequence from which the search also looks up the partition key in the index. Before it, only filter
     /// alternatives with tags apply, and their tag lookups narrow the search enough.
     key_start: u64,
-    /// For each filter alternative: the first sequence that it can match, and the index probes that a candidate must
+    /// For each part of a filter alternative: the first sequence that it can match, and the index probes that a candidate must
     /// all satisfy.
     alternatives: Vec<(u64, Vec<QueryCursor>)>,
 }
@@ -101,19 +103,22 @@ impl<'a> Candidates<'a> {
             [] => everything.as_slice(),
             selectors => selectors,
         };
-        let probes = |selector: &Selector| {
-            let mut rows = row_query(seed, selector, search.since_ns());
+        let probes = |selector: &Selector, Streams { tenant, mut prefixes }| {
             // A partial category may rule out little. Reading the events of one key once is then cheaper than a lookup
             // for each of many conditions.
             if search.key().is_some()
                 && selectors.len() > 1
-                && selector.prefixes.iter().any(|it| category_of(it).is_none())
+                && prefixes.iter().any(|it| category_of(it).is_none())
             {
-                rows.prefixes.clear();
+                prefixes.clear();
             }
+            let rows = row_query(seed, selector, &prefixes, search.since_ns());
             let rows =
                 (rows != RowQuery::default()).then(|| QueryCursor::new(IndexQuery::Rows(rows)));
-            selector.tags.iter().map(|tag| term(TermKind::Tag, tag)).chain(rows).collect()
+            let tenant = tenant.filter(|_| search.key().is_none());
+            let tenant = tenant.map(|it| term(TermKind::Key, tenant_key(it).as_bytes()));
+            let tags = selector.tags.iter().map(|tag| term(TermKind::Tag, tag));
+            tags.chain(tenant).chain(rows).collect()
         };
         let untagged = selectors.iter().enumerate().filter(|(_, it)| it.tags.is_empty());
         let key_start =
@@ -126,8 +131,12 @@ impl<'a> Candidates<'a> {
         let own_stream =
             search.key_name().map(|name| StreamCursor::new(segment_set, partition, name));
         let key = key.map(|key| (term(TermKind::Key, key.as_bytes()), own_stream));
-        let starts = (0..).map(|nth| search.start_sequence(nth));
-        let alternatives = starts.zip(selectors.iter().map(probes)).collect();
+        let mut alternatives = Vec::with_capacity(selectors.len());
+        for (nth, selector) in selectors.iter().enumerate() {
+            for streams in Streams::of(selector) {
+                alternatives.push((search.start_sequence(nth), probes(selector, streams)));
+            }
+        }
         Self { segment_set, partition, key, key_start, alternatives }
     }
 
@@ -167,9 +176,32 @@ impl<'a> Candidates<'a> {
     }
 }
 
-fn row_query(seed: u64, selector: &Selector, since_ns: u64) -> RowQuery {
+/// Some of the streams that a selector matches, as the index knows them. Without prefixes, their ids can be any.
+struct Streams<'a> {
+    tenant: Option<&'a [u8]>,
+    prefixes: Vec<&'a [u8]>,
+}
+
+impl<'a> Streams<'a> {
+    /// Returns the streams that are indexed by their whole ids, and those under tenants' keys. The first also include
+    /// the ids of tenants that an older release has stored under other keys.
+    fn of(selector: &'a Selector) -> impl Iterator<Item = Self> {
+        let prefixes = selector.prefixes.iter().map(|it| literal_part(it)).collect();
+        let inside = Vec::from_iter(selector.prefixes.iter().filter_map(|it| InTenants::of(it)));
+        let in_tenants = inside.first().map(|first| Self {
+            tenant: first.tenant.filter(|_| inside.iter().all(|it| it.tenant == first.tenant)),
+            prefixes: match inside.iter().any(|it| it.start.is_empty()) {
+                true => Vec::new(),
+                false => inside.iter().map(|it| it.start).collect(),
+            },
+        });
+        std::iter::once(Self { tenant: None, prefixes }).chain(in_tenants)
+    }
+}
+
+fn row_query(seed: u64, selector: &Selector, prefixes: &[&[u8]], since_ns: u64) -> RowQuery {
     let names = selector.names.iter().map(|name| class_hash(seed, TermKind::Name, name)).collect();
-    let prefixes = selector.prefixes.iter().map(|it| PrefixQuery::new(seed, it)).collect();
+    let prefixes = prefixes.iter().map(|it| PrefixQuery::new(seed, it)).collect();
     RowQuery { names, prefixes, since_ns }
 }
 

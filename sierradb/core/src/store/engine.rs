@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sierradb_io::Io;
-use sierradb_protocol::{PartitionId, StreamId};
+use sierradb_protocol::{KeyRule, PartitionId, StreamId};
 use uuid::Uuid;
 
 use crate::append::waiters::PendingAppend;
 use crate::base::error::{OpenError, ReadError};
 use crate::base::event::{EventRecord, EventVisitor, ReadRange};
+use crate::base::features::Feature;
 use crate::base::options::DatabaseOptions;
 use crate::base::pointer::IdResolver;
 use crate::base::transaction::{Arrival, Transaction};
@@ -200,6 +201,17 @@ impl Engine {
         arrival: Arrival,
     ) -> PendingAppend {
         self.submit_append(transaction, Some(arrival), Some(term))
+    }
+
+    /// On a single server, begins to claim `id` for an append that will soon create that stream with `key`.
+    pub fn claim_ahead(&self, key: Uuid, id: &StreamId) {
+        let partition = self.partition_of_key(key);
+        let needs_claim = self.features().contains(Feature::Pointers)
+            && KeyRule::fixed_key(id.as_bytes()).is_none()
+            && self.home_of(id) != partition;
+        if needs_claim && let Ok(bucket) = self.bucket_or_error(partition) {
+            bucket.claim_ahead(partition, id);
+        }
     }
 
     /// Makes a cluster node answer the [`IdRequest`](crate::internal::IdRequest)s of its buckets. Call it once, before any

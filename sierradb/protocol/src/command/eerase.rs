@@ -114,7 +114,7 @@ fn parse_event_ids(args: &mut Args<'_>) -> Result<Vec<Uuid>, ParseError> {
     Ok(ids)
 }
 
-fn parse_reason(args: &mut Args<'_>) -> Result<String, ParseError> {
+pub(super) fn parse_reason(args: &mut Args<'_>) -> Result<String, ParseError> {
     let is_valid = |text: &&str| {
         (1..=ERASE_REASON_MAX_BYTES).contains(&text.len()) && !text.contains(char::is_control)
     };

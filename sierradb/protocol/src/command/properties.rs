@@ -12,9 +12,10 @@ use uuid::Uuid;
 
 use crate::command::{
     Acl, AppendEvent, Auth, Channel, ClientCommand, Command, ConfigQuery, EBackup, ECluster,
-    EErasure, EGroup, ERetain, EStreamId, EWrite, EraseTarget, Latency, Memory, PubSub,
+    EErasure, EGroup, ERetain, EStreamId, ETenant, EWrite, EraseTarget, Latency, Memory, PubSub,
     ReadSources, SlowLog, StreamSource,
 };
+use crate::tenant::Tenant;
 use crate::{Filter, PartitionSelector, StreamId};
 
 const READ_ALL: Needs<'_> = Needs::ReadPrefix(b"");
@@ -98,6 +99,10 @@ pub enum Needs<'a> {
     WriteEach(&'a [AppendEvent]),
     /// Write access to all streams with this prefix.
     WritePrefix(&'a str),
+    /// Read access to all streams of this tenant.
+    ReadTenant(&'a Tenant),
+    /// Write access to all streams of this tenant.
+    WriteTenant(&'a Tenant),
     /// Write access to the streams that an `EWRITE` appends to, and access to the streams that its conditions check.
     WriteAndCheck(&'a EWrite),
 }
@@ -164,6 +169,7 @@ impl<'a> Properties<'a> {
             Command::EStreamId(EStreamId::Choose(id, _)) => {
                 Self { is_audited: true, ..Self::removal(id) }
             }
+            Command::ETenant(command) => Self::for_tenant_command(command),
             Command::ERetain(it) => Self {
                 needs: it.prefix().map_or(Needs::Nothing, Needs::WritePrefix),
                 is_long_running: matches!(it, ERetain::DryRun(_) | ERetain::Undo(_)),
@@ -211,6 +217,18 @@ impl<'a> Properties<'a> {
             Command::Ping(_) | Command::Echo(_) | Command::Time => INDEPENDENT,
             Command::Command(_) | Command::Select(_) | Command::Unwatch => INDEPENDENT,
         }
+    }
+
+    fn for_tenant_command(command: &'a ETenant) -> Self {
+        let (needs, is_audited) = match command {
+            ETenant::Help => return EXCLUSIVE,
+            ETenant::List { .. } => (Needs::ReadPrefix(b"@"), false),
+            ETenant::Info(tenant) => (Needs::ReadTenant(tenant), false),
+            ETenant::Close(tenant) | ETenant::Open(tenant) | ETenant::Erase(tenant, _) => {
+                (Needs::WriteTenant(tenant), true)
+            }
+        };
+        Self { needs, is_audited, is_long_running: true, ..EXCLUSIVE }
     }
 
     /// Returns the properties of an `EGROUP` subcommand. For an existing group, the handler checks read access to the

@@ -39,6 +39,7 @@ use crate::command::estreamid::{self, EStreamId};
 use crate::command::estreams::{self, EStreams};
 use crate::command::esub::{self, ESub};
 use crate::command::esver::{self, ESVer};
+use crate::command::etenant::{self, ETenant};
 use crate::command::etrim::{self, ETrim};
 use crate::command::eunsub::{self, EUnsub};
 use crate::command::ewrite::{self, EWrite};
@@ -153,6 +154,8 @@ commands! {
     ESub(ESub) = esub::SPEC;
     /// Return the version of the last event of a stream.
     ESVer(ESVer) = esver::SPEC;
+    /// List, close and erase tenants.
+    ETenant(ETenant) = etenant::SPEC;
     /// Remove the oldest events of a stream, or restore trimmed events.
     ETrim(ETrim) = etrim::SPEC;
     /// End a subscription.

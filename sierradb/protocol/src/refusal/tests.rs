@@ -255,7 +255,7 @@ fn ewrite_errors_have_the_expected_codes_and_messages() {
         ),
         (
             Refusal::DifferentKeys { first: a.clone(), second: b },
-            "INVALIDARG streams 'a' and 'b' have different keys, but a write has only one: write to them separately. An existing stream cannot change its key, so give the write a KEY only if all of its streams are new or were created with that key. In a database created with --key-rule single, a write can span any streams",
+            "INVALIDARG streams 'a' and 'b' have different keys, but a write has only one. Streams that change together must belong to one tenant, as @main/a and @main/b do. An existing stream cannot change its key, so write to such streams separately",
         ),
         (
             Refusal::ForeignKey { stream_id: a, expected: id(), got: Uuid::nil() },

@@ -26,6 +26,7 @@ mod push;
 mod removal;
 mod row;
 mod scan;
+mod tenant;
 
 pub use append::{Appended, AppendedEvent, MultiAppended, Written};
 pub use cluster::{BucketLeader, BucketState, ClusterNode, ClusterStatus, ReplicaState};
@@ -50,3 +51,4 @@ pub use push::{
 pub use removal::{Erased, ListedRule, RetentionEstimate};
 pub use row::{EventRow, RowBatch};
 pub use scan::{EventBatch, read_event, read_position, write_position, write_scan_ahead};
+pub use tenant::TenantInfo;

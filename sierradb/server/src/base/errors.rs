@@ -25,6 +25,7 @@ pub(crate) fn append_refusal(error: AppendError) -> Refusal {
         AppendError::KeyMismatch { expected, got, .. } => {
             Refusal::OtherPartitionKey { expected, got }
         }
+        AppendError::TenantClosed { tenant } => Refusal::TenantClosed { tenant },
         AppendError::Invalid(invalid) => transaction_refusal(invalid),
         AppendError::TooLarge { size_bytes, limit_bytes } => {
             Refusal::TransactionTooLarge { size_bytes, limit_bytes }

@@ -136,6 +136,9 @@ sierradb_io::knobs! {
     /// Maximum parked streams per lane of a partition. At the limit, a failing event holds up its lane.
     LANE_PARKED_MAX: usize = super::limits::PARKED_MAX, least 2;
 
+    /// The streams that each tenant can park in a lane that has reached that limit.
+    TENANT_PARKED_MAX: usize = super::limits::TENANT_PARKED_MAX, least 1;
+
     /// The target size of a log record (note) of consumer group progress. It is capped at a quarter of the transaction
     /// size limit. A record's last item may exceed the target.
     PROGRESS_NOTE_BYTES: usize = 256 << 10, least 64;

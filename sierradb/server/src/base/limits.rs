@@ -425,6 +425,9 @@ pub(crate) const FIRST_CAPABILITIES_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum parked streams per lane of a partition. At the limit, `EGROUP PARK` is refused.
 pub(crate) const PARKED_MAX: usize = 1_000;
 
+/// The streams that each tenant can park in a lane that has [`PARKED_MAX`].
+pub(crate) const TENANT_PARKED_MAX: usize = 100;
+
 /// Maximum streams listed in the reply to `EGROUP PARKED`. Further streams are omitted.
 pub(crate) const PARKED_LISTED_MAX: usize = 10_000;
 
@@ -459,3 +462,6 @@ pub(crate) const GROUP_LEADER_WAIT: Duration = Duration::from_millis(20);
 /// Maximum attempts to change or look up a consumer group when changes on other nodes conflict. The request then fails
 /// with `TRYAGAIN`.
 pub(crate) const GROUP_CHANGE_ATTEMPTS: usize = 8;
+
+/// A connection with `CLIENT ORDERED` looks for new stream ids in its input only if it has buffered at most this much.
+pub(crate) const PREVIEW_MAX_BYTES: usize = 512 << 10;

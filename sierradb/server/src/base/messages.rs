@@ -1,5 +1,7 @@
 //! Phrases that the server and its tools both print, so that an operator reads the same words everywhere.
 
+use sierradb_protocol::prefix::after_any_tenant;
+
 /// The readiness failure message for a node that has a stuck replica, although the node can still forward appends.
 pub(crate) const STUCK_REPLICA: &str = "a replica on this node is stuck, because its disk is full or has failed; free disk space, or check the disk";
 
@@ -33,8 +35,8 @@ pub(crate) fn no_majority_message(down: &[u64]) -> String {
 }
 
 /// Returns whether a filter value contains `*`, which suggests that the user expects wildcard matching.
-pub(crate) fn has_wildcard(value: &[u8]) -> bool {
-    value.contains(&b'*')
+pub(crate) fn has_wildcard(value: &[u8], is_prefix: bool) -> bool {
+    after_any_tenant(value).filter(|_| is_prefix).unwrap_or(value).contains(&b'*')
 }
 
 pub(crate) fn seconds_warning(option: &str, time_ms: Option<u64>) -> Option<String> {

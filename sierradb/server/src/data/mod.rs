@@ -16,4 +16,5 @@ pub(crate) mod positions;
 
 pub(crate) mod store;
 pub(crate) mod stream_ids;
+pub(crate) mod tenants;
 pub(crate) mod transaction_search;

@@ -475,6 +475,37 @@ impl Store {
         Box::pin(node.search(partition, search, range)).await
     }
 
+    /// A linearizable search. [`Self::search`] may read a replica that lacks the latest events.
+    pub(crate) async fn search_latest(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+        range: ReadRange,
+    ) -> Result<Matches, ReadError> {
+        match &self.node {
+            Some(node) => Box::pin(node.search(partition, search, range)).await,
+            None => Box::pin(self.database.search(partition, search, range)).await,
+        }
+    }
+
+    /// Returns the first event of a partition that `search` looks for, which may be trimmed.
+    pub(crate) async fn first_match(
+        &self,
+        partition: PartitionId,
+        search: &Search,
+    ) -> Result<Option<EventRecord>, ReadError> {
+        let mut next = 0;
+        loop {
+            tokio::task::yield_now().await;
+            let mut page =
+                self.search_with_trimmed(partition, search, ReadRange::from(next, 1)).await?;
+            if !page.events.is_empty() || !page.has_more || page.next <= next {
+                return Ok(page.events.pop());
+            }
+            next = page.next;
+        }
+    }
+
     /// A linearizable search that includes trimmed events.
     pub(crate) async fn search_with_trimmed(
         &self,

@@ -1,7 +1,7 @@
 //! Finds the streams that requests name without a key.
 
 use sierradb::ReadError;
-use sierradb::internal::{Feature, Ids};
+use sierradb::internal::Ids;
 use sierradb_cluster::Recency;
 use sierradb_protocol::{PartitionId, StreamId};
 use uuid::Uuid;
@@ -40,13 +40,6 @@ impl Store {
 
     pub(crate) fn ids_for_writes(&self) -> Ids<'_> {
         self.node().map_or_else(|| self.local().ids(), |node| node.ids_for_writes())
-    }
-
-    /// Whether all nodes derive the keys of tenants' streams from their tenants.
-    pub(crate) fn has_tenants(&self) -> bool {
-        self.node().is_none()
-            || self.has_feature(Feature::Pointers)
-            || self.has_feature(Feature::UniqueIds)
     }
 
     /// Returns the home of a stream, unless it is certain that the stream can only be there.

@@ -10,7 +10,7 @@ use sierradb_io::mutant;
 use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::EStreams;
 use sierradb_protocol::reply::{write_listed_stream, write_stream_page_head};
-use sierradb_protocol::{Cursor, PartitionId, Refusal};
+use sierradb_protocol::{Cursor, PartitionId, Refusal, prefix};
 
 use super::cursor::{refuse_past_end, sources_at_cursor};
 use super::plan::ReadContext;
@@ -103,7 +103,7 @@ impl EventVisitor for StreamLister<'_> {
         }
         self.next = event.partition_sequence + 1;
         self.scanned_bytes += event.data_len();
-        if event.stream_version == 0 && event.stream_id.starts_with(&self.prefix) {
+        if event.stream_version == 0 && prefix::matches(&self.prefix, event.stream_id) {
             write_listed_stream(&mut self.encoder, event.stream_id, event.partition_key);
             *self.found += 1;
         }

@@ -292,6 +292,25 @@ fn erasures_and_trims_use_the_key_under_the_rule_of_the_server() {
 }
 
 #[test]
+fn the_admin_of_a_tenant_reaches_no_other_tenant() {
+    let server = Server::start_with(options()).unwrap();
+    let store = connect(&server);
+    let (acme, other) = (store.tenant("acme").unwrap(), store.tenant("other").unwrap());
+    let [own, foreign] = [&acme, &other].map(|it| {
+        it.append("a", [Shop::Paid(1), Shop::Paid(2)], Any, None).unwrap();
+        it.read("a", ReadOptions::new()).last().unwrap().unwrap().id
+    });
+    let admin = acme.admin();
+
+    assert_eq!(admin.trim("a", 1).unwrap(), 1);
+    assert_eq!(other.read("a", ReadOptions::new()).count(), 2);
+    assert_eq!(admin.erase_events(&[own], None).unwrap().erased, 1);
+    admin.erase_events(&[foreign], None).unwrap_err();
+    admin.trim("@other/a", 1).unwrap_err();
+    admin.erasures(ErasureCursor::default()).unwrap_err();
+}
+
+#[test]
 fn an_admin_manages_retention_rules_and_inspects_the_cluster() {
     let server = start();
     let store = connect(&server);

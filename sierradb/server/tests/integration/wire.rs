@@ -55,6 +55,7 @@ mod spellings;
 mod stream_ids;
 mod surroundings;
 mod table;
+mod tenants;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,5 +1,7 @@
 //! Decides which appends are admitted while disk space is short. [`crate::directory::reserve`] lists the limits.
 
+use sierradb_protocol::tenant::CLOSED_EVENT;
+
 use super::Admission;
 use crate::append::health::Health;
 use crate::base::error::AppendError;
@@ -56,7 +58,7 @@ impl SpacePolicy {
         let [event] = transaction.events.as_slice() else { return false };
         let name = event.event_name.as_bytes();
         if !transaction.is_note() {
-            return name == NOTICE_NAME.as_bytes();
+            return name == NOTICE_NAME.as_bytes() || name == CLOSED_EVENT.as_bytes();
         }
         match NoteStream::ALL.into_iter().find(|stream| stream.id() == event.stream_id) {
             Some(NoteStream::Removals) if name == TRIM_NOTE_NAME.as_bytes() => {

@@ -198,7 +198,7 @@ impl Admission {
         self.waiting = kept;
         match self.waiting.front() {
             Some(oldest) => self.planner.claims.sweep(oldest.ticket),
-            None => self.planner.claims.clear(),
+            None => self.planner.claims.rest(),
         }
         wakes.claims = self.planner.claims.has_queued();
         wakes

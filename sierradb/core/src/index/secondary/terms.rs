@@ -2,6 +2,7 @@
 //! partition key.
 
 use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::tenant::{is_tenant_key, local_name};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
@@ -11,7 +12,8 @@ use crate::base::hash::{TermKind, term_hash};
 use crate::index::lookup::live_hash;
 use crate::segment::event_codec::DecodedEvent;
 
-/// The hashes of an event's name and category, and the start of its stream id.
+/// The hashes of an event's name and category, and the start of its stream id. Under a tenant's key, both leave out
+/// the tenant, which the postings of that key find.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct EventClass {
     pub(crate) name: u32,
@@ -86,14 +88,16 @@ impl IndexTerms {
         events: impl Iterator<Item = IndexedFields<'a>>,
     ) -> Self {
         let (mut terms, mut first_stream) = (Self::default(), None);
+        let is_tenant = is_tenant_key(key);
         for (position, event) in (0..=u16::MAX).zip(events) {
             is_default &= first_stream.is_none_or(|first| first == event.stream_id);
             first_stream.get_or_insert(event.stream_id);
-            let category = category_of(event.stream_id).unwrap_or_default();
+            let id = if is_tenant { local_name(event.stream_id) } else { event.stream_id };
+            let category = category_of(id).unwrap_or_default();
             terms.classes.push(EventClass {
                 name: class_hash(seed, TermKind::Name, event.name),
                 category: class_hash(seed, TermKind::Category, category),
-                stream: IdKey::new(event.stream_id),
+                stream: IdKey::new(id),
             });
             terms.newest_ns = terms.newest_ns.max(event.timestamp_ns);
             for tag in extension::tags(event.extensions) {

@@ -138,13 +138,13 @@ pub struct DumpFilter {
     /// Partition key of the stream, if its events were appended with an explicit one
     #[arg(long, value_name = "UUID", requires = "stream")]
     pub partition_key: Option<uuid::Uuid>,
-    /// Print only the events of this partition, given as a number or a partition key
+    /// Print only the events of the partition with this number, or those with this partition key
     #[arg(short, long, value_name = "N", conflicts_with = "stream")]
     pub partition: Option<String>,
     /// Print only events with this name. If repeated, events with any of the names
     #[arg(long, value_name = "NAME", conflicts_with = "segment")]
     pub name: Vec<String>,
-    /// Print only events whose stream id begins with this text. If repeated, with any of the texts
+    /// Print only events whose stream id begins with this text, such as @acme/ for a tenant. If repeated, with any of the texts
     #[arg(long, value_name = "TEXT", conflicts_with = "segment")]
     pub prefix: Vec<String>,
     /// Print only events with this tag. If repeated, events with all of the tags

@@ -172,6 +172,9 @@ async fn dump(
     let mut peer = server.connect(io).await?;
     let info = ServerInfo::fetch(&mut peer).await?;
     out.key_rule = info.field("key_rule").ok().flatten().map(str::to_owned);
+    if let Some(problem) = warnings::missing_slash(&mut peer, filter).await? {
+        return Err(DumpError::Argument(problem));
+    }
     let mut remarks = Vec::new();
     if only.is_none() && selector.is_empty() && filter.has_whole_streams() {
         remarks.extend(warnings::left_out_note(&mut peer, &info).await?);
@@ -197,6 +200,12 @@ async fn dump(
         reader.read_with_trims(only.as_ref()).await?;
     } else {
         reader.read_all(only.as_ref()).await?;
+    }
+    if reader.out.is_empty()
+        && filter.after.is_none()
+        && let Some(problem) = warnings::unknown_tenant(&mut reader.peer, filter).await?
+    {
+        return Err(DumpError::Argument(problem));
     }
     for wildcard in warnings::wildcards(filter) {
         if reader.out.is_empty() && filter.after.is_none() {
@@ -315,9 +324,9 @@ impl Dumper<'_, '_> {
                 page => page?,
             };
             self.report_gap(source, gap.take(), next);
-            for event in
-                page.events.into_iter().filter(|event| source.event_position(event) <= *last)
-            {
+            let is_wanted =
+                |event: &Event| source.event_position(event) <= *last && source.has_key_of(event);
+            for event in page.events.into_iter().filter(is_wanted) {
                 self.print(event).await?;
             }
             self.has_trimmed |= page.trimmed > 0;
@@ -541,6 +550,11 @@ impl Source {
                 Command::EPScan(EPScan { range, is_reversed, count, ..EPScan::new(*partition) })
             }
         }
+    }
+
+    /// Returns false for an event that shares only the partition with the key of `--partition`.
+    fn has_key_of(&self, event: &Event) -> bool {
+        !matches!(self, Self::Partition(PartitionSelector::Key(key)) if *key != event.partition_key)
     }
 
     fn event_position(&self, event: &Event) -> u64 {

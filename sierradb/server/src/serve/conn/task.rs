@@ -19,7 +19,7 @@ use tokio::sync::futures::OwnedNotified;
 
 use crate::base::clients::Client;
 use crate::base::knobs::{READ_AHEAD_BYTES, RECEIVE_TURN_BYTES, ROUNDS_PER_WAKE};
-use crate::base::limits::{DRAIN_TIMEOUT, LINGER_TIMEOUT};
+use crate::base::limits::{DRAIN_TIMEOUT, LINGER_TIMEOUT, PREVIEW_MAX_BYTES};
 use crate::serve::conn::coalesce::WriteCoalescer;
 use crate::serve::conn::lazy_signal::LazySignal;
 use crate::serve::memory::uploads::Upload;
@@ -43,6 +43,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, client: Arc<Client>, connection: 
         coalescer: WriteCoalescer::default(),
         freed: None,
         was_refused: false,
+        previewed: 0,
         shared,
         client,
     };
@@ -100,6 +101,8 @@ struct ConnectionTask {
     freed: Option<Pin<Box<OwnedNotified>>>,
     /// Whether buffered requests may have been left unprocessed because the append budget was exhausted.
     was_refused: bool,
+    /// The number of buffered requests that [`Session::claim_ahead`] has seen.
+    previewed: usize,
 }
 
 impl ConnectionTask {
@@ -218,12 +221,28 @@ impl ConnectionTask {
                 Err(error) => self.session.handle_protocol_error(error, now),
             }
             self.sync_decoder_access();
+            self.previewed = self.previewed.saturating_sub(1);
+        }
+        if self.previewed == 0 && self.session.awaits_ordered_append() {
+            self.preview_requests();
         }
         if now.is_some() {
             self.upload.stop_waiting();
             self.is_uploaded = self.upload.is_large();
         }
         now.is_some()
+    }
+
+    /// Shows the session the buffered requests, without consuming them.
+    fn preview_requests(&mut self) {
+        let decoder = self.connection.decoder();
+        if decoder.buffered_bytes() <= PREVIEW_MAX_BYTES {
+            let mut copy = decoder.clone();
+            while let Ok(Some(request)) = copy.next() {
+                self.session.claim_ahead(&request);
+                self.previewed += 1;
+            }
+        }
     }
 
     fn can_start_requests(&self) -> bool {

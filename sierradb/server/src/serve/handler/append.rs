@@ -4,6 +4,7 @@ use bytes::Bytes;
 use sierradb::internal::{Arrival, DefaultKey, EventDraft, IdOrigin, KeyOrigin};
 use sierradb::{InvalidTransaction, Transaction};
 use sierradb_protocol::command::{AppendEvent, EAppend, EMAppend};
+use sierradb_protocol::tenant::{SERVER_PREFIX, is_server_stream};
 use sierradb_protocol::{ExpectedVersion, KeyRule, PartitionId, Quoted, Refusal, StreamId, id};
 use uuid::Uuid;
 
@@ -202,6 +203,14 @@ impl DraftBuilder {
         }
         if self.needs_id && event.event_id.is_none() {
             return Err(Refusal::NoEventId);
+        }
+        // Only an import has a reason to append there, and any other event would open or close the tenant.
+        if is_server_stream(event.stream_id.as_bytes())
+            && !event.event_name.as_bytes().starts_with(SERVER_PREFIX.as_bytes())
+        {
+            return Err(Refusal::ServerStream {
+                stream_id: Quoted::new(event.stream_id.as_bytes()),
+            });
         }
         let (event_id, id_origin) = match event.event_id {
             Some(given) if !self.assigns_id(&event) => (given, IdOrigin::Given),

@@ -8,7 +8,7 @@ use crate::serve::handler::append::{self, AppendKey};
 use crate::serve::handler::{
     Caller, acl, channel, client, config_get, diagnostics, ebackup, ecluster, ewritten, group,
     info, paged_read, read, removal, routing, seek, stream_id, stream_info, subscribe, system,
-    transaction, write,
+    tenant, transaction, write,
 };
 use crate::serve::session::multi::Multi;
 use crate::serve::session::reply_queue::DataAccess;
@@ -145,6 +145,7 @@ pub(crate) fn run(caller: &mut Caller<'_>, command: Command, target: Target) -> 
             removal::run(caller, command)
         }
         Command::EStreamId(command) => stream_id::run(caller, command),
+        Command::ETenant(command) => tenant::run(caller, command),
         Command::ECluster(query) => ecluster::run(caller, query),
         Command::EBackup(query) => ebackup::run(caller, query),
         Command::Acl(command) => acl::run(caller, command),

@@ -150,6 +150,7 @@ impl GroupRequest {
     }
 
     fn check_permission(&self, group: &Definition) -> Result<(), Refusal> {
+        permissions::check_group_name(&self.user, &group.create.group)?;
         permissions::check_filter(&self.user, &group.create.filter)
     }
 

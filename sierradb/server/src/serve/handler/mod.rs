@@ -38,6 +38,7 @@ mod stream_id;
 mod stream_info;
 pub(crate) mod subscribe;
 mod system;
+mod tenant;
 pub(crate) mod transaction;
 mod write;
 mod write_order;

@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sierradb::{EventRecord, ReadError, ReadRange, Search};
+use sierradb::{ReadError, Search};
 use sierradb_protocol::command::{
     AppendEvent, Command, EErasure, EGroup, EMAppend, ERetain, EWrite, ReadSources, StreamList,
     StreamSource, Topic, looks_like_json,
 };
 use sierradb_protocol::limits::TIMESTAMPS_LIKE_SECONDS;
+use sierradb_protocol::prefix::after_any_tenant;
 use sierradb_protocol::{
     Condition, Filter, GroupName, Key, PartitionId, Quoted, Refusal, Selector, StreamId,
 };
@@ -41,6 +42,8 @@ pub(crate) struct Suspects {
     filters: Vec<(Filter, Refusal)>,
     /// The group that the request creates. If it exists, the request changes nothing and is not refused.
     group: Option<GroupName>,
+    /// Whether a prefix stands for any tenant, which the nodes of an older release would take literally.
+    needs_tenants: bool,
 }
 
 impl Suspects {
@@ -59,7 +62,8 @@ impl Suspects {
         suspects.add_command(command);
         let is_clean = suspects.certain.is_none()
             && suspects.streams.is_empty()
-            && suspects.filters.is_empty();
+            && suspects.filters.is_empty()
+            && !suspects.needs_tenants;
         (!is_clean).then(|| Box::new(suspects))
     }
 
@@ -73,6 +77,9 @@ impl Suspects {
             }
         }
         self.certain.map_or(Ok(()), Err)?;
+        if self.needs_tenants {
+            database.require_tenants().await?;
+        }
         let rule = database.key_rule();
         let write_key = self.write_key.map(|it| rule.resolve(&it).uuid());
         for ((id, key), refusal) in self.streams {
@@ -233,9 +240,11 @@ self.add_stream_pattern(id, *key);
     }
 
     fn add_prefix(&mut self, prefix: &Bytes) {
+        let local = after_any_tenant(prefix);
+        self.needs_tenants |= local.is_some();
         if prefix.ends_with(b"*") {
             self.certain = Some(Refusal::WildcardPrefix { prefix: Quoted::new(prefix) });
-        } else if prefix.contains(&b'*') {
+        } else if local.unwrap_or(prefix).contains(&b'*') {
             let mut wanted = Selector::new();
             wanted.prefixes.push(prefix.clone());
             self.add_pattern("PREFIX", prefix, wanted);
@@ -268,7 +277,7 @@ async fn has_match(database: &Store, filter: Filter) -> Result<bool, ReadError> 
     let end_ms = filter.since_ms.map_or(u64::MAX, |_| TIMESTAMPS_LIKE_SECONDS.end);
     let (search, mut outcome) = (Search::new(filter.without_payload()), Ok(false));
     for partition in (0..database.partition_count()).map(PartitionId::new) {
-        match Box::pin(first_match(database, partition, &search)).await {
+        match Box::pin(database.first_match(partition, &search)).await {
             Ok(Some(event)) if event.timestamp_ns / NANOS_PER_MILLI < end_ms => return Ok(true),
             Ok(_) => {}
             Err(error @ ReadError::Damaged { .. }) => outcome = Err(error),
@@ -276,21 +285,4 @@ async fn has_match(database: &Store, filter: Filter) -> Result<bool, ReadError> 
         }
     }
     outcome
-}
-
-async fn first_match(
-    database: &Store,
-    partition: PartitionId,
-    search: &Search,
-) -> Result<Option<EventRecord>, ReadError> {
-    let mut next = 0;
-    loop {
-        tokio::task::yield_now().await;
-        let mut page =
-            database.search_with_trimmed(partition, search, ReadRange::from(next, 1)).await?;
-        if !page.events.is_empty() || !page.has_more || page.next <= next {
-            return Ok(page.events.pop());
-        }
-        next = page.next;
-    }
 }

@@ -13,9 +13,11 @@ use sierradb::internal::Arrival;
 use sierradb_io::{Fut, Mono, TaskName, mutant};
 use sierradb_net::{OutputBuffer, ProtocolError};
 use sierradb_protocol::command::{
-    ClientCommand, Command, LibraryAttribute, Properties, Spec, table,
+    AppendEvent, ClientCommand, Command, LibraryAttribute, Properties, Spec, table,
 };
-use sierradb_protocol::{DEFAULT_USER, ErrorCode, ParseError, Refusal, Request, StreamId, Word};
+use sierradb_protocol::{
+    DEFAULT_USER, ErrorCode, ExpectedVersion, ParseError, Refusal, Request, StreamId, Word,
+};
 
 use crate::base::clients::Client;
 use crate::base::compute::offload_blocking;
@@ -215,6 +217,39 @@ impl Session {
             offload_blocking(&io, move || Command::parse(&request.request(), rule)).await
         };
         self.offloaded = Some(OffloadedRequest { command: Box::pin(command), name, received: now });
+    }
+
+    /// Whether an append waits for the previous one because of `CLIENT ORDERED`.
+    pub(crate) fn awaits_ordered_append(&self) -> bool {
+        self.state.append_order == AppendOrder::On
+            && self.waiting.is_some()
+            && !self.replies.has_only_planned_appends()
+    }
+
+    /// Claims the ids of the streams that a later request will create under its own key. Otherwise each ordered append
+    /// would wait for the sync of the previous one's claim.
+    pub(crate) fn claim_ahead(&self, request: &Request<'_>) {
+        let (database, user) = (&self.shared.database, self.state.user.as_deref());
+        let command = (request.len() < LONG_REQUEST_WORDS.get())
+            .then(|| Command::parse(request, database.key_rule()));
+        let Some((Ok(command), user)) = command.zip(user) else { return };
+        let Target::Append(key, _) = handler::resolve_target(&self.shared, &command) else {
+            return;
+        };
+        if key.is_implied() || permissions::check(user, &command).is_err() {
+            return;
+        }
+        let claim = |event: &AppendEvent| {
+            if event.expected_version == ExpectedVersion::Empty {
+                database.local().claim_ahead(key.partition_key(), &event.stream_id);
+            }
+        };
+        match &command {
+            Command::EAppend(it) => claim(&it.event),
+            Command::EMAppend(it) => it.events.iter().for_each(claim),
+            Command::EWrite(it) if !it.is_copy => it.events.iter().for_each(|it| claim(&it.event)),
+            _ => {}
+        }
     }
 
     /// Resumes the request in `offloaded` once another thread has parsed it or hashed its password. Returns whether it was

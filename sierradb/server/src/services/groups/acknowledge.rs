@@ -7,7 +7,7 @@ use sierradb::{EventRecord, EventRef, EventVisitor, ReadRange, Search};
 use sierradb_io::Mono;
 use sierradb_protocol::{Delivery, PartitionId, Refusal};
 
-use super::cursor::{Batch, Cursor};
+use super::cursor::{Batch, Cursor, Lease, tenant_prefix_of};
 use super::deliver::stream_id_str;
 use super::leader::missing_cursor_error;
 use super::message::{GroupError, Outcome};
@@ -96,7 +96,7 @@ impl GroupLeader<'_> {
         (cursor.position_mut(batch.parked_stream()).next..batch.end)
             .contains(&event.partition_sequence)
             && self.group.lane_of(&event.stream_id) == lane
-            && batch.parked_stream().map_or(!cursor.parks.contains_key(stream), |own| own == stream)
+            && cursor.track_of(stream) == batch.parked_stream()
     }
 
     pub(super) async fn park(
@@ -109,7 +109,6 @@ impl GroupLeader<'_> {
         let event = self.read_delivered_event(partition, sequence).await?;
         self.change_lane(delivery, |cursor, lane, _| {
             let park = event.as_ref().and_then(|it| cursor.parks.get(stream_id_str(it)));
-            let is_parked = park.is_some();
             if cursor.ended == Some((number, sequence))
                 && park.is_some_and(|it| it.position.next == sequence)
             {
@@ -121,8 +120,8 @@ impl GroupLeader<'_> {
             end_if_skipped(cursor, delivery, Some(sequence))?;
             let event = event.ok_or_else(|| not_pending_error(cursor, &batch, delivery, sequence))?;
             let is_reported = cursor.awaits_park_slot();
-            if !is_parked && !cursor.request_park_slot(sequence) {
-                if !is_reported {
+            if !cursor.request_park_slot(&batch, stream_id_str(event), sequence) {
+                if !is_reported && batch.retry.is_none() {
                     tracing::warn!(
                         target: "sierradb_server::groups::finish",
                         group = self.group.create.group.as_str(),
@@ -178,8 +177,10 @@ impl GroupLeader<'_> {
             (cursor.lease, cursor.ended) =
                 (None, Some((number, cursor.position_mut(batch.parked_stream()).next)));
             let reason = reason.map(truncate_reason);
-            if let Some((event, own_reason)) =
-                event.zip(cursor.auto_park_reason(&batch, self.group.settings().tries))
+            let tries = self.group.settings().tries;
+            if let Some(event) = event
+                && let Some(own_reason) =
+                    cursor.auto_park_reason(&batch, stream_id_str(event), tries)
             {
                 let (version, sequence) = (event.stream_version, event.partition_sequence);
                 let reason = reason.unwrap_or(own_reason);
@@ -192,7 +193,10 @@ impl GroupLeader<'_> {
             let backoff = cursor.backoff_mut(batch.parked_stream());
             backoff.until = Some(now + Duration::from_millis(delay_ms));
             let earlier = backoff.reason.replace(reason.unwrap_or_else(|| "failed".to_owned()));
-            Ok(earlier.is_none() && batch.retry.is_none())
+            let is_isolated = batch.retry.is_none()
+                && self.group.isolates_tenants(self.service)
+                && event.is_some_and(|it| cursor.isolate_tenant(stream_id_str(it), batch.end));
+            Ok(earlier.is_none() && batch.retry.is_none() && !is_isolated)
         })?;
         if begins_to_wait {
             // The reason can quote personal data, so it is not logged.
@@ -221,17 +225,26 @@ fn end_if_skipped(
     }
 }
 
-/// Ends a delivery of the main track if an earlier attempt of the request has parked `stream` within its batch. That
-/// happens if a leader crashes after it has saved the park, and before it has saved the end of the delivery.
+/// Ends a delivery if an earlier attempt of the request has moved `stream` to another track within its batch. That
+/// happens if a leader crashes after it has saved that track, and before it has saved the end of the delivery.
 fn end_if_parked(
     cursor: &mut Cursor,
     delivery: Delivery,
     stream: Option<&str>,
 ) -> Result<(), Refusal> {
-    let Some(park) = stream.and_then(|it| cursor.parks.get(it)) else { return Ok(()) };
-    let (next, parked) = (cursor.position.next, park.position.next);
-    let is_within = |batch: &Batch| batch.retry.is_none() && (next..batch.end).contains(&parked);
-    match cursor.lease.take_if(|lease| is_within(&lease.batch)) {
+    let track = stream.and_then(|it| cursor.track_of(it));
+    let position = |track: Option<&str>| {
+        track
+            .and_then(|it| cursor.parks.get(it))
+            .map_or(cursor.position.next, |it| it.position.next)
+    };
+    let is_within = cursor.lease.as_ref().is_some_and(|Lease { batch, .. }| {
+        let own = batch.parked_stream();
+        track.is_some()
+            && own.is_none_or(|it| tenant_prefix_of(it).is_some() && own != track)
+            && (position(own)..batch.end).contains(&position(track))
+    });
+    match cursor.lease.take_if(|_| is_within) {
         Some(_) => Err(expired_error(delivery)),
         None => Ok(()),
     }

@@ -2,7 +2,8 @@
 //!
 //! Events reach a worker on two kinds of *track*, each with its own position. The main track moves through all events
 //! of the lane, but skips the events of parked streams. Each parked stream has its own track, which delivers those
-//! skipped events after `EGROUP RETRY`, until it has caught up with the main track. `scheduler` chooses among the tracks.
+//! skipped events after `EGROUP RETRY`, until it has caught up with the main track. So has a failing tenant, as `tenants`
+//! describes. `scheduler` chooses among the tracks.
 //!
 //! The lane of a stream is the 64-bit XXH3 of its id, modulo the number of lanes. The delay of `FAIL` exists only in
 //! memory, and so does a revisit until its first event is done. `DELAY` needs no timer: append times rise within a
@@ -11,6 +12,7 @@
 #[cfg(feature = "recompute")]
 mod recompute;
 mod scheduler;
+mod tenants;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use sierradb_io::Mono;
 
 use self::scheduler::{Backoff, TrackScheduler};
+pub(super) use self::tenants::tenant_prefix_of;
 use super::message::WaitingEvent;
 
 /// A group's position in a partition or in one parked stream, with the delivery failures at that position.
@@ -102,9 +105,17 @@ pub(super) struct ParkState {
     pub(super) is_revisited: bool,
     #[serde(skip)]
     pub(super) backoff: Backoff,
+    /// The first waiting event of a tenant's track at the time of the last search.
+    #[serde(skip)]
+    pub(super) oldest: Option<Box<WaitingEvent>>,
 }
 
 impl ParkState {
+    pub(super) fn new(position: Position, version: u64, reason: String) -> Self {
+        let (backoff, oldest) = (Backoff::default(), None);
+        Self { position, version, reason, is_retrying: false, is_revisited: false, backoff, oldest }
+    }
+
     /// Drops the waiting events up to and including the one with this version and sequence.
     pub(super) fn skip(&mut self, version: u64, sequence: u64) {
         if sequence >= self.position.next {
@@ -192,7 +203,7 @@ pub(super) struct Cursor {
     /// finishing request, such as `EGROUP ACK`, succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) ended: Option<(u64, u64)>,
-    /// The parked streams, by stream id. They are not serialized with the cursor, because each is saved as a separate
+    /// The parked streams by their ids, and the tracks of failing tenants. They are not serialized with the cursor, because each is saved as a separate
     /// item in the group's progress records.
     #[serde(skip)]
     pub(super) parks: BTreeMap<String, ParkState>,
@@ -289,19 +300,19 @@ impl Cursor {
         batch.parked_stream().and_then(|it| self.parks.get(it)).is_some_and(|it| it.is_revisited)
     }
 
-    /// Returns the reason for parking the stream of the next event on the track of `batch`, if that is due: the event has
+    /// Returns the reason for parking `stream`, which has the next event on the track of `batch`, if that is due: the event has
     /// used up its `tries`, has failed in a batch of its own, and the lane has room.
     pub(super) fn auto_park_reason(
         &mut self,
         batch: &Batch,
+        stream: &str,
         tries: Option<NonZeroU32>,
     ) -> Option<String> {
         let Position { next, failures, has_failed_alone, .. } =
             *self.position_mut(batch.parked_stream());
         let is_due = has_failed_alone
             && (self.is_revisit(batch) || tries.is_some_and(|it| failures >= it.get()))
-            && (batch.retry.is_some()
-                || self.request_park_slot(next.max(batch.first.unwrap_or(0))));
+            && self.request_park_slot(batch, stream, next.max(batch.first.unwrap_or(0)));
         is_due.then(|| match batch.parked_stream().and_then(|it| self.parks.get(it)) {
             Some(park) if !park.is_retrying && batch.first == Some(park.position.next) => {
                 park.reason.clone()
@@ -356,8 +367,9 @@ impl Cursor {
     /// Returns false if the event lies beyond that delivery, or in a parked stream beyond the main position. Such a
     /// stream could not be unparked before the main track has moved, which may be waiting for its room.
     pub(super) fn skip(&mut self, stream: &str, version: u64, sequence: u64) -> bool {
-        let track = Some(stream).filter(|it| self.parks.contains_key(*it));
-        if track.is_some() && sequence >= self.position.next {
+        let track = self.track_of(stream).map(str::to_owned);
+        let track = track.as_deref();
+        if track.is_some_and(|it| sequence >= self.end_of(it)) {
             return false;
         }
         if let Some(lease) = self.lease.as_mut().filter(|it| it.batch.parked_stream() == track) {
@@ -366,7 +378,7 @@ impl Cursor {
             }
             lease.skipped_end = sequence + 1;
         }
-        if let Some(park) = self.park_mut(stream) {
+        if let Some(park) = track.and_then(|it| self.park_mut(it)) {
             park.skip(version, sequence);
             park.retry();
         } else {
@@ -402,17 +414,12 @@ impl Cursor {
         sequence: u64,
         reason: String,
     ) {
-        if batch.retry.is_none() {
-            self.position.advance(sequence + 1);
+        match batch.parked_stream() {
+            None => self.position.advance(sequence + 1),
+            Some(own) if own == stream => {}
+            Some(tenant) => self.park_mut(tenant).into_iter().for_each(|it| it.skip(0, sequence)),
         }
-        let park = ParkState {
-            position: Position::at(sequence),
-            version,
-            reason,
-            is_retrying: false,
-            is_revisited: false,
-            backoff: Backoff::default(),
-        };
+        let park = ParkState::new(Position::at(sequence), version, reason);
         let revisited = self.parks.get(stream).filter(|it| it.is_revisited);
         if revisited.is_some() {
             self.turns.let_main_catch_up();
@@ -435,9 +442,21 @@ impl Cursor {
     /// Unparks a stream, so that its later events are delivered normally.
     pub(super) fn unpark(&mut self, stream: &str) {
         // An event of this stream can now precede the one that has failed, and must not be parked in its place.
-        if self.position.has_failed_alone && self.turns.last_main > Some(self.position.next) {
-            self.position =
-                Position { failures: 1, has_failed_alone: false, alone_end: 0, ..self.position };
+        let parent = self.parent_of(stream).map(str::to_owned);
+        let (position, may_precede) = match parent.and_then(|it| self.park_mut(&it)) {
+            Some(tenant) => {
+                tenant.oldest = None;
+                let Position { next, alone_end, .. } = tenant.position;
+                (&mut tenant.position, alone_end > next + 1)
+            }
+            None => {
+                let may_precede = self.turns.last_main > Some(self.position.next);
+                (&mut self.position, may_precede)
+            }
+        };
+        if position.has_failed_alone && may_precede {
+            *position =
+                Position { failures: 1, has_failed_alone: false, alone_end: 0, ..*position };
         }
         (self.unparked, self.searched, self.turns.unparkable) = (self.unparked + 1, 0, None);
         self.parks.remove(stream);
@@ -458,7 +477,7 @@ impl Cursor {
 }
 
 impl Batch {
-    /// Returns the id of the parked stream that this batch retries, if any.
+    /// Returns the track that this batch retries: a parked stream or a failing tenant.
     pub(super) fn parked_stream(&self) -> Option<&str> {
         self.retry.as_ref().map(|(stream, _)| stream.as_str())
     }

@@ -156,6 +156,11 @@ impl Definition {
         self.original.as_ref().unwrap_or(&self.create)
     }
 
+    /// Whether a failing tenant gets a track of its own, because the group can have other events.
+    pub(super) fn isolates_tenants(&self, service: &GroupService) -> bool {
+        self.create.filter.only_tenant().is_none() && service.database.has_tenants()
+    }
+
     pub(super) fn lane_count(&self) -> usize {
         self.create.lanes.into()
     }

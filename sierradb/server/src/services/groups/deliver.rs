@@ -10,10 +10,11 @@ use sierradb_net::{Dialect, Encoder};
 use sierradb_protocol::command::GroupRead;
 use sierradb_protocol::limits::{EVENT_OVERHEAD_BYTES, GROUP_BATCH_DEFAULT, GROUP_TRIES_WARNED};
 use sierradb_protocol::reply::{GroupBatchView, write_positioned};
+use sierradb_protocol::tenant::tenant_of;
 use sierradb_protocol::{Delivery, PartitionId, Sink, StreamId};
 
 use super::GroupService;
-use super::cursor::{Batch, Cursor, Lease, Position};
+use super::cursor::{Batch, Cursor, Lease, Position, tenant_prefix_of};
 use super::definitions::Definition;
 use super::leader::{LedBucket, missing_cursor_error};
 use super::message::{GroupError, Outcome};
@@ -143,7 +144,7 @@ fn plan_batch<'a>(
         stream.as_ref().and_then(|it| cursor.parks.get(it)).is_some_and(|it| !it.is_retrying);
     let retry = stream.and_then(|it| cursor.parks.get(&it).map(|park| (it, park.version)));
     let position = *cursor.position_mut(retry.as_ref().map(|(stream, _)| stream.as_str()));
-    let track_end = if retry.is_some() { cursor.position.next } else { u64::MAX };
+    let track_end = retry.as_ref().map_or(u64::MAX, |(track, _)| cursor.end_of(track));
     let asked = usize::try_from(read.count.map_or(GROUP_BATCH_DEFAULT, u64::from)).unwrap_or(1);
     let asked = if position.failures > 0 || is_probe { 1 } else { asked };
     let (end, max_events) = match &repeats {
@@ -171,28 +172,48 @@ impl BatchPlan<'_> {
         self.nth % self.group.lane_count()
     }
 
+    fn range(&self, start: u64, count: usize) -> ReadRange {
+        let max_bytes = GROUP_BATCH_MAX_BYTES.get().min(self.service.reply_max_bytes);
+        ReadRange { max_bytes, ..ReadRange::from(start, count) }
+    }
+
+    /// Searches the sequences of the track, for the events of all lanes.
+    async fn search(&self, search: &Search) -> Result<Matches, ReadError> {
+        let (database, next) = (&self.service.database, self.position.next);
+        let count = match self.group.lane_count() {
+            // Any number of events of other lanes can lie between those of a batch that is delivered again.
+            2.. if self.repeats.is_some() => usize::try_from(self.end - next).unwrap_or(usize::MAX),
+            lanes => self.max_events * lanes,
+        };
+        let range = ReadRange { end: self.end - 1, ..self.range(next, count) };
+        match self.is_whole {
+            true => Box::pin(search_transactions(database, self.partition, search, range)).await,
+            false => database.search(self.partition, search, range).await,
+        }
+    }
+
+    /// Reads the next events of a failing tenant. The main track has passed them, so they are due.
+    async fn read_tenant(&self, prefix: &str) -> Result<PlannedEvents, ReadError> {
+        let mut found = PlannedEvents::default();
+        found.batch.end = self.end;
+        if let Some(filter) = self.group.search.filter().within(prefix)
+            && self.position.next < self.end
+        {
+            let mut matches = self.search(&Search::new(filter)).await?;
+            matches.events.retain(|it| it.partition_sequence < self.end);
+            found = self.select_events(matches, None);
+        }
+        found.batch.retry.clone_from(&self.retry);
+        Ok(PlannedEvents { is_complete: found.batch.end == self.end, ..found })
+    }
+
     async fn read_events(&self) -> Result<PlannedEvents, ReadError> {
         let (database, search) = (&self.service.database, &self.group.search);
-        let max_bytes = GROUP_BATCH_MAX_BYTES.get().min(self.service.reply_max_bytes);
-        let range = |start, count| ReadRange { max_bytes, ..ReadRange::from(start, count) };
         let next = self.position.next;
         let Some((stream, version)) = &self.retry else {
-            let count = match self.group.lane_count() {
-                // Any number of events of other lanes can lie between those of a batch that is delivered again.
-                2.. if self.repeats.is_some() => {
-                    usize::try_from(self.end - next).unwrap_or(usize::MAX)
-                }
-                lanes => self.max_events * lanes,
-            };
-            let range = ReadRange { end: self.end - 1, ..range(next, count) };
-            let matches = match self.is_whole {
-                true => {
-                    Box::pin(search_transactions(database, self.partition, search, range)).await?
-                }
-                false => database.search(self.partition, search, range).await?,
-            };
+            let matches = self.search(search).await?;
             let (searched_end, trimmed) = (matches.next, matches.trimmed);
-            let mut found = self.select_events(matches);
+            let mut found = self.select_events(matches, delay_cutoff_ns(self.service, self.group));
             found.trimmed = match trimmed > 0 && found.batch.end < searched_end {
                 true => {
                     let passed = next..found.batch.end;
@@ -202,6 +223,9 @@ impl BatchPlan<'_> {
             };
             return Ok(found);
         };
+        if let Some(prefix) = tenant_prefix_of(stream) {
+            return Box::pin(self.read_tenant(prefix)).await;
+        }
         let version = version + u64::from(mutant!(self.service.io, retry_skips_event));
         let batch = Batch { end: next, retry: Some((stream.clone(), version)), ..Batch::default() };
         let found = PlannedEvents { batch, ..PlannedEvents::default() };
@@ -209,14 +233,14 @@ impl BatchPlan<'_> {
         let Ok(stream) = StreamId::new(stream.clone()) else {
             return Ok(PlannedEvents { is_complete: true, ..waiting.found });
         };
-        let versions = range(version, self.max_events);
+        let versions = self.range(version, self.max_events);
         let visited = database.visit_stream(self.partition, &stream, versions, &mut waiting);
         let has_more = visited.await?.has_more;
         Ok(PlannedEvents { is_complete: waiting.found.is_complete || !has_more, ..waiting.found })
     }
 
-    /// Keeps the matches that are due and belong to the lane, up to the size of the batch.
-    fn select_events(&self, matches: Matches) -> PlannedEvents {
+    /// Keeps the matches that were appended by `due_ns` and belong to the lane, up to the size of the batch.
+    fn select_events(&self, matches: Matches, due_ns: Option<u64>) -> PlannedEvents {
         let Matches { mut events, append_times_ns: mut times, next, .. } = matches;
         // The rest of a transaction can lie beyond the batch that is delivered again.
         let mut end =
@@ -225,8 +249,7 @@ impl BatchPlan<'_> {
             let is_own = |it: &EventRecord| self.group.lane_of(&it.stream_id) == self.lane();
             (events, times) = events.into_iter().zip(times).filter(|(it, _)| is_own(it)).unzip();
         }
-        let due = delay_cutoff_ns(self.service, self.group)
-            .map_or(events.len(), |due| times.partition_point(|it| *it <= due));
+        let due = due_ns.map_or(events.len(), |due| times.partition_point(|it| *it <= due));
         let len = if self.is_whole { due } else { due.min(self.max_events) };
         end = events.get(len).map_or(end, |it| it.partition_sequence);
         events.truncate(len);
@@ -266,8 +289,9 @@ impl BatchPlan<'_> {
             Some(_) => Some(2 * found.events.len() + 4),
             None => cursor.due_estimate.and_then(|it| it.checked_mul(4)),
         };
-        if self.retry.is_none() && !cursor.parks.is_empty() {
-            found.events.retain(|it| !cursor.parks.contains_key(stream_id_str(it)));
+        let track = self.retry.as_ref().map(|(track, _)| track.as_str());
+        if !cursor.parks.is_empty() {
+            found.events.retain(|it| cursor.track_of(stream_id_str(it)) == track);
         }
         let Some(first) = found.events.first() else {
             if self.skip_empty_range(cursor, found) {
@@ -278,14 +302,23 @@ impl BatchPlan<'_> {
         let sequence = first.partition_sequence;
         (found.batch.first, found.batch.events) = (Some(sequence), found.events.len());
         found.batch.is_indivisible = self.is_whole
-            && self.retry.is_none()
+            && track.is_none_or(|it| tenant_prefix_of(it).is_some())
             && found.events.last().is_some_and(|it| it.transaction_id == first.transaction_id);
         if self.position.has_failed_before(sequence) {
             // The events that failed are done, trimmed, or no longer match after an erasure. Their failures must not
             // cause the next event's stream to be parked.
             cursor.advance(&Batch { first: None, ..found.batch.clone() }, sequence);
-        } else if let Some(reason) = cursor.auto_park_reason(&found.batch, settings.tries) {
+        } else if let Some(reason) =
+            cursor.auto_park_reason(&found.batch, stream_id_str(first), settings.tries)
+        {
             cursor.park(&found.batch, stream_id_str(first), first.stream_version, sequence, reason);
+        } else if track.is_none()
+            && self.position.has_failed_alone
+            && group.isolates_tenants(service)
+            && found.events.iter().all(|it| tenant_of(&it.stream_id) == tenant_of(&first.stream_id))
+            && cursor.isolate_tenant(stream_id_str(first), found.batch.end)
+        {
+            // The next request delivers the events on the tenant's track.
         } else if is_claimed {
             let (number, batch) = (epoch << 32 | u64::from(counter), found.batch.clone());
             let (lease_ms, repeats) = (settings.lease_ms, self.repeats.as_ref());
@@ -312,6 +345,7 @@ impl BatchPlan<'_> {
             return;
         }
         let effect = match (&self.retry, cursor.awaits_park_slot()) {
+            (Some((track, _)), _) if tenant_prefix_of(track).is_some() => "its tenant",
             (Some(_), _) => "its parked stream",
             (None, false) => "its partition",
             (None, true) => "its partition, which has no room for another parked stream",
@@ -336,8 +370,8 @@ impl BatchPlan<'_> {
         cursor.skipped += batch.end.saturating_sub(self.position.next);
         // Unpark the stream once its retry has caught up with the main position. A redelivered batch does not prove
         // that, because it may end before the main position, and `SKIP` can move that position during a read.
-        let has_caught_up = *is_complete && self.end == cursor.position.next;
-        if let Some(stream) = batch.parked_stream().filter(|_| has_caught_up) {
+        let has_caught_up = |track: &&str| *is_complete && self.end == cursor.end_of(track);
+        if let Some(stream) = batch.parked_stream().filter(has_caught_up) {
             cursor.unpark(stream);
         }
         batch.retry.is_some() || cursor.skipped >= GROUP_SKIPS_UNSAVED.get()

@@ -11,10 +11,10 @@ use futures_util::future::try_join_all;
 use sierradb::internal::Feature;
 use sierradb::{Direction, EventRef, EventVisitor, ReadRange};
 use sierradb_net::Dialect;
-use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector, StreamId};
+use sierradb_protocol::{GroupName, PartitionId, Refusal, Selector, StreamId, prefix};
 use uuid::Uuid;
 
-use super::cursor::Cursor;
+use super::cursor::{Cursor, tenant_prefix_of};
 use super::definitions::Definition;
 use super::leader::LedBucket;
 use super::message::GroupError;
@@ -155,8 +155,7 @@ async fn overlapping_groups(
     Box::pin(service.definitions.refresh(service)).await?;
     let prefix = prefix.as_bytes();
     let overlaps = |Selector { prefixes, .. }: &Selector| {
-        prefixes.is_empty()
-            || prefixes.iter().any(|it| it.starts_with(prefix) || prefix.starts_with(it))
+        prefixes.is_empty() || prefixes.iter().any(|it| prefix::overlap(it, prefix))
     };
     let mut groups = service.definitions.all();
     groups.retain(|group| {
@@ -175,7 +174,10 @@ fn compute_hold(
     prefix: &str,
 ) -> Result<GroupHold, GroupError> {
     let floor = |cursor: &Cursor| {
-        let parks = cursor.parks.iter().filter(|(stream, _)| stream.starts_with(prefix));
+        let parks = cursor.parks.iter().filter(|(track, _)| match tenant_prefix_of(track) {
+            Some(tenant) => prefix::overlap(prefix.as_bytes(), tenant.as_bytes()),
+            None => prefix::matches(prefix.as_bytes(), track.as_bytes()),
+        });
         parks.map(|(_, park)| park.position.next).fold(cursor.position.next, u64::min)
     };
     let mut state = lead.state();

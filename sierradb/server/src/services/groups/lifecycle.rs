@@ -5,7 +5,8 @@ use sierradb::internal::note::{self, NoteStream};
 use sierradb::internal::{Arrival, Feature};
 use sierradb::{AppendError, ExpectedVersion};
 use sierradb_protocol::command::{GroupCreate, GroupSeek, GroupUpdate};
-use sierradb_protocol::{GroupName, Refusal};
+use sierradb_protocol::tenant::tenant_of;
+use sierradb_protocol::{GroupName, Refusal, Tenant};
 
 use super::definitions::{
     CREATED, CreatedNote, DELETED, Definition, DefinitionCache, UPDATED, UpdatedNote,
@@ -44,6 +45,9 @@ impl GroupService {
                 arguments::start_sequences(create, self.database.partition_count())?;
                 return compare(&group);
             }
+        }
+        if tenant_of(create.group.as_str().as_bytes()).is_some() {
+            self.database.require_tenants().await?;
         }
         let starts = self.resolve_starts(create).await?;
         let has_settings = create.delay_ms > 0 || create.revisit_ms.is_some() || create.lanes > 1;
@@ -111,13 +115,19 @@ impl GroupService {
         Ok(())
     }
 
-    /// Checks that there is room for the group `create`, which may take the place of `replaced`.
+    /// Checks that the group `create` stays within its tenant, and that there is room for it. It may take the place of
+    /// `replaced`.
     pub(super) fn check_limits(
         &self,
         known: &DefinitionCache,
         create: &GroupCreate,
         replaced: Option<&Definition>,
     ) -> Result<(), Refusal> {
+        if let Some(tenant) = Tenant::of(create.group.as_str().as_bytes())
+            && create.filter.only_tenant() != Some(tenant.as_str().as_bytes())
+        {
+            return Err(Refusal::GroupOutsideTenant { tenant });
+        }
         let partitions = usize::from(self.database.partition_count());
         let others = || known.by_name.values().filter(|it| it.create.group != create.group);
         let used_lanes: usize = others().map(|it| it.lane_count()).sum();

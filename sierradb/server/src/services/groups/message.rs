@@ -71,7 +71,7 @@ pub(super) struct BackoffRow {
 /// The lanes of the partition whose `PartitionRow` has the same index.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct LanesRow {
-    /// The main position of each lane.
+    /// The main position of each lane, and then the positions of the failing tenants.
     pub(super) positions: Vec<u64>,
     /// When the oldest waiting event became due, by the wall clock.
     pub(super) waiting_since_ms: Option<u64>,
@@ -79,7 +79,7 @@ pub(super) struct LanesRow {
 }
 
 /// An event that a group has yet to finish.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WaitingEvent {
     pub(super) stream: String,
     pub(super) version: u64,

@@ -4,14 +4,14 @@
 //! parked stream. It also has a `base`: the stream version at which a replay must start to rebuild the complete state.
 //! When too many items have accumulated after the base, a full snapshot is written and becomes the new base.
 //!
-//! A large save is split into several notes. Newly parked streams are written first, then positions, and unparked
-//! streams last. So a crash in the middle of a save can cause events to be redelivered, but never skipped.
+//! A large save is split into several notes. Newly parked streams are written first, then failing tenants, then
+//! positions, and unparked streams last. So a crash in the middle of a save can cause events to be redelivered, but never skipped.
 //!
 //! The keys of a note's object are `epoch`, `base` and `items`. An item is one of these:
 //! - `group` has the group's id, and an object with the `version` of its definition, `is_open`, `lease_ms`, and
 //!   `cursors`: one position for each lane of each partition. The cursors of a closed group have their deliveries too.
 //! - `park` has the group's id, the number of the cursor, the stream id, and an object with the stream's `position`,
-//!   `version`, `reason` and `is_retrying`.
+//!   `version`, `reason` and `is_retrying`. A failing tenant has such an item too, whose id is its prefix and a NUL.
 //! - `unpark` has the first three of these.
 //!
 //! The base moves once a replay has more than twice the current items plus 1,024. Deleted groups drop out then, and the
@@ -35,7 +35,7 @@ use sierradb_io::cold_sort_by_key;
 use uuid::Uuid;
 
 pub(crate) use self::split::ProgressSplitter;
-use super::cursor::ParkState;
+use super::cursor::{ParkState, tenant_prefix_of};
 use super::state::GroupState;
 use crate::base::knobs::PROGRESS_NOTE_BYTES;
 
@@ -190,9 +190,9 @@ impl Progress {
         let mut items: Vec<SavedItem> =
             keys.into_iter().filter_map(|key| self.item_to_save(key)).collect();
         cold_sort_by_key(&mut items, |item| match item {
-            SavedItem::Park(..) => 0,
-            SavedItem::Group(..) => 1,
-            SavedItem::Unpark(..) => 2,
+            SavedItem::Park(_, _, track, _) => u8::from(tenant_prefix_of(track).is_some()),
+            SavedItem::Group(..) => 2,
+            SavedItem::Unpark(..) => 3,
         });
         self.replay_items += items.len() as u64;
         let (mut payloads, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);

@@ -40,8 +40,8 @@ impl GroupRouter<'_> {
             let parks: BTreeMap<_, _> =
                 parks.map(|it| (&*it.stream_id, it.partition_sequence)).collect();
             preview.unparked += row.parked;
-            // The list of parked streams has a limit.
-            if (parks.len() as u64) < row.parked {
+            // The list of parked streams has a limit, and failing tenants are not listed.
+            if (parks.len() as u64) < row.parked || lanes.len() > group.lane_count() {
                 counter.is_exact = false;
                 preview.dropped +=
                     if old.filter() == new.filter() { start } else { row.next + row.lag };

@@ -75,14 +75,15 @@ pub(super) fn partition_rows(
 ) -> Result<Vec<PartitionRow>, GroupError> {
     let feed = service.database.local().watch_all();
     let row = |(partition, lanes): (PartitionId, &[Cursor])| {
-        let next = lanes.iter().map(|it| it.position.next).min().unwrap_or(0);
+        let positions = || lanes.iter().flat_map(Cursor::positions);
+        let next = positions().map(|it| it.next).min().unwrap_or(0);
         PartitionRow {
             partition: partition.get(),
             next,
             lag: feed.watermark(partition).saturating_sub(next),
             consumer: lanes.iter().find_map(|it| Some(it.lease.as_ref()?.consumer.clone())),
-            tries: lanes.iter().map(|it| it.position.failures).max().unwrap_or(0),
-            parked: lanes.iter().map(|it| it.parks.len() as u64).sum(),
+            tries: positions().map(|it| it.failures).max().unwrap_or(0),
+            parked: lanes.iter().flat_map(Cursor::parked_streams).count() as u64,
         }
     };
     lead.with_group(service, group, |it, _| {
@@ -103,7 +104,8 @@ impl GroupLeader<'_> {
     fn backoff_rows(self) -> Result<Vec<BackoffRow>, GroupError> {
         self.lead.with_group(self.service, self.group, |state, now| {
             let left = |cursor: &Cursor| {
-                let until = cursor.backoff.until.max(state.blocked_until());
+                let tenants = cursor.tenant_tracks().filter_map(|(_, it)| it.backoff.until).max();
+                let until = cursor.backoff.until.max(state.blocked_until()).max(tenants);
                 until.map(|it| it.since(now)).max(delay_left(self.service, self.group, cursor))
             };
             let row = |lanes: &[Cursor]| BackoffRow {
@@ -157,7 +159,7 @@ impl GroupLeader<'_> {
                     cursor.park_mut(&stream).into_iter().for_each(ParkState::retry);
                 }
             }
-            Ok(lanes.iter().map(|it| it.parks.len() as u64).sum())
+            Ok(lanes.iter().flat_map(Cursor::parked_streams).count() as u64)
         })
     }
 
@@ -214,10 +216,10 @@ impl GroupLeader<'_> {
                     .filter(|_| is_stored)?;
                 let mut parks = lanes.iter().flat_map(|it| it.parks.values());
                 needs_event = event.is_none() && parks.any(|it| it.position.next <= sequence);
-                let park_of = |stream| lanes.iter().find_map(|it| it.parks.get(stream));
-                let park =
-                    event.as_ref().and_then(Option::as_ref).map(stream_id_str).and_then(park_of);
-
+                let park = event.as_ref().and_then(Option::as_ref).and_then(|event| {
+                    let lane = lanes.get(group.lane_of(&event.stream_id))?;
+                    lane.parks.get(lane.track_of(stream_id_str(event))?)
+                });
                 let is_passed = lanes.iter().all(|it| sequence < it.position.next);
                 match park.filter(|it| it.position.next <= sequence) {
                     Some(park) => (!park.is_retrying).then_some(0),
@@ -248,7 +250,7 @@ impl GroupLeader<'_> {
         self.lead.with_group(self.service, self.group, |state, _| {
             let cursors = self.lead.partitions(self.service, self.group).zip(&state.cursors);
             let rows = cursors.flat_map(|(partition, cursor)| {
-                cursor.parks.iter().map(move |(stream, park)| ParkedRow {
+                cursor.parked_streams().map(move |(stream, park)| ParkedRow {
                     partition: partition.get(),
                     stream: stream.clone(),
                     version: park.version,
@@ -269,10 +271,12 @@ fn last_error(lanes: &[Cursor]) -> Option<String> {
         return lanes.iter().flat_map(Cursor::backoffs).find_map(|it| it.reason.clone());
     };
     let reason = worst.backoff.reason.as_deref().unwrap_or("failed");
-    Some(match lanes.iter().find(|it| it.awaits_park_slot()).map(|it| it.parks.len()) {
-        Some(limit) => format!(
-            "{reason} (no room to park more than {limit} streams: retry them, or skip their events)"
-        ),
-        None => reason.to_owned(),
-    })
+    Some(
+        match lanes.iter().find(|it| it.awaits_park_slot()).map(|it| it.parked_streams().count()) {
+            Some(limit) => format!(
+                "{reason} (no room to park more than {limit} streams: retry them, or skip their events)"
+            ),
+            None => reason.to_owned(),
+        },
+    )
 }

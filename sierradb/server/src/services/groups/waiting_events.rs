@@ -6,10 +6,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use sierradb::EventRecord;
+use sierradb::{EventRecord, Search};
 use sierradb_protocol::{PartitionId, Refusal};
 
-use super::cursor::Cursor;
+use super::cursor::{Cursor, Position, tenant_prefix_of};
 use super::deliver::stream_id_str;
 use super::leader::{missing_cursor_error, partition_lanes};
 use super::message::{GroupError, LanesRow, Outcome, WaitingEvent};
@@ -38,7 +38,9 @@ impl GroupLeader<'_> {
             let cursors = self.lead.partitions(self.service, self.group).zip(&state.cursors);
             cursors
                 .enumerate()
-                .filter(|(_, (partition, it))| it.position.next < feed.watermark(*partition))
+                .filter(|(_, (partition, it))| {
+                    it.positions().any(|it| it.next < feed.watermark(*partition))
+                })
                 .map(|(nth, (partition, _))| LaneId {
                     partition,
                     index: nth % self.group.lane_count(),
@@ -48,7 +50,30 @@ impl GroupLeader<'_> {
         for lane in behind.into_iter().flatten() {
             // A lane that cannot be read keeps its last result. Its deliveries report the error.
             self.refresh_lane_oldest(lane, feed.watermark(lane.partition)).await.ok();
+            self.refresh_tenants_oldest(lane).await.ok();
         }
+    }
+
+    async fn refresh_tenants_oldest(self, lane: LaneId) -> Result<(), GroupError> {
+        let unknown = self.with_lane(lane, |cursor| {
+            let tracks = cursor.tenant_tracks();
+            let tracks = tracks
+                .filter(|(_, it)| oldest_waiting(&it.position, it.oldest.as_deref()).is_none());
+            Vec::from_iter(
+                tracks.map(|(name, it)| (name.clone(), it.position.next..cursor.position.next)),
+            )
+        })?;
+        for (track, mut sequences) in unknown {
+            let mut found = None;
+            while found.is_none() && !sequences.is_empty() {
+                (found, sequences.start) =
+                    self.search_track(lane, Some(&track), sequences.clone()).await?;
+            }
+            self.with_lane(lane, |it| {
+                it.parks.get_mut(&track).map(|it| it.oldest = found.map(Box::new))
+            })?;
+        }
+        Ok(())
     }
 
     async fn refresh_lane_oldest(self, lane: LaneId, end: u64) -> Result<(), GroupError> {
@@ -75,15 +100,24 @@ impl GroupLeader<'_> {
     pub(super) fn lanes_rows(self) -> Result<Vec<LanesRow>, GroupError> {
         let delay_ms = self.group.settings().delay_ms;
         let row = |lanes: &[Cursor]| {
+            let tenants = lanes
+                .iter()
+                .flat_map(Cursor::tenant_tracks)
+                .map(|(_, it)| (&it.position, &it.oldest));
+            let tracks = lanes.iter().map(|it| (&it.position, &it.oldest)).chain(tenants);
+            let tracks = Vec::from_iter(
+                tracks.map(|(it, oldest)| (it, oldest_waiting(it, oldest.as_deref()))),
+            );
             let appended_ns =
-                lanes.iter().filter_map(oldest_waiting).map(|it| it.appended_ns).min();
-            let failing = lanes.iter().filter(|it| it.position.failures > 0);
+                tracks.iter().filter_map(|(_, it)| *it).map(|it| it.appended_ns).min();
+            let failing = tracks.iter().filter(|(it, _)| it.failures > 0);
             // The event that failed may have been trimmed or erased since. The next one is not to blame.
-            let failing = failing.max_by_key(|it| it.position.failures).and_then(|lane| {
-                oldest_waiting(lane).filter(|it| !lane.position.has_failed_before(it.sequence))
-            });
+            let failing =
+                failing.max_by_key(|(it, _)| it.failures).and_then(|(position, oldest)| {
+                    oldest.filter(|it| !position.has_failed_before(it.sequence))
+                });
             LanesRow {
-                positions: lanes.iter().map(|it| it.position.next).collect(),
+                positions: tracks.iter().map(|(it, _)| it.next).collect(),
                 waiting_since_ms: appended_ns
                     .map(|it| self.group.created_ms.max(it / 1_000_000 + delay_ms)),
                 failing: failing.cloned(),
@@ -123,16 +157,17 @@ impl GroupLeader<'_> {
             (event.partition_id, event.partition_sequence, stream_id_str(event));
         let lane = LaneId { partition, index: self.group.lane_of(&event.stream_id) };
         let state_of = |it: &mut Cursor| {
-            (it.position_mut(Some(stream)).next, it.parks.contains_key(stream), it.unparked)
+            let track = it.track_of(stream).map(str::to_owned);
+            (it.position_mut(track.as_deref()).next, track, it.unparked)
         };
         let before = self.with_lane(lane, state_of)?;
-        let (mut start, is_parked, _) = before;
+        let (mut start, track) = (before.0, before.1.as_deref());
         if sequence < start {
             return Ok(Some(false));
         }
         let not_next = Refusal::SkipNotNext { partition, sequence };
         while start < sequence {
-            match self.search_track(lane, is_parked.then_some(stream), start..sequence).await? {
+            match self.search_track(lane, track, start..sequence).await? {
                 (Some(_), _) => return Err(not_next.into()),
                 (None, next) => start = next,
             }
@@ -147,24 +182,24 @@ impl GroupLeader<'_> {
         })
     }
 
-    /// Reads one page of `sequences`. Returns its first event on the track of the `parked` stream or on the main track,
+    /// Reads one page of `sequences`. Returns its first event on `track` or else on the main track,
     /// and the sequence before which that track has no event.
     async fn search_track(
         self,
         lane: LaneId,
-        parked: Option<&str>,
+        track: Option<&str>,
         sequences: Range<u64>,
     ) -> Result<(Option<WaitingEvent>, u64), GroupError> {
-        let search = &self.group.search;
+        let filter = self.group.search.filter();
+        let of_tenant =
+            track.and_then(tenant_prefix_of).and_then(|it| filter.within(it)).map(Search::new);
+        let search = of_tenant.as_ref().unwrap_or(&self.group.search);
         let page = self.service.search_page(lane.partition, search, sequences, PAGE_EVENTS).await?;
         self.with_lane(lane, |cursor| {
             let mut events = page.events.iter().zip(&page.append_times_ns);
-            let found = events.find(|(it, _)| match parked {
-                Some(stream) => stream_id_str(it) == stream,
-                None => {
-                    self.group.lane_of(&it.stream_id) == lane.index
-                        && !cursor.parks.contains_key(stream_id_str(it))
-                }
+            let found = events.find(|(it, _)| {
+                self.group.lane_of(&it.stream_id) == lane.index
+                    && cursor.track_of(stream_id_str(it)) == track
             });
             let next = found.map_or(page.next, |(it, _)| it.partition_sequence);
             let found = found.map(|(it, appended_ns)| WaitingEvent {
@@ -189,6 +224,9 @@ impl GroupLeader<'_> {
     }
 }
 
-fn oldest_waiting(cursor: &Cursor) -> Option<&WaitingEvent> {
-    cursor.oldest.as_deref().filter(|it| it.sequence >= cursor.position.next)
+fn oldest_waiting<'a>(
+    position: &Position,
+    found: Option<&'a WaitingEvent>,
+) -> Option<&'a WaitingEvent> {
+    found.filter(|it| it.sequence >= position.next)
 }

@@ -1,4 +1,4 @@
-//! `EERASE`: finds the events, commits their tombstones, and appends notices that announce the erasure.
+//! `EERASE` and `ETENANT ERASE`: finds the events, commits their tombstones, and appends notices that announce the erasure.
 //!
 //! If a bucket has no other replica, `EERASE STREAM` skips and counts the versions that it cannot read. Their sequences
 //! are unknown, so they get no tombstones.
@@ -10,9 +10,14 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all, try_join_all};
 use sierradb::internal::Feature;
 use sierradb::internal::removal::Outline;
+use sierradb::{ReadError, ReadRange, Search};
+use sierradb_io::mutant;
 use sierradb_protocol::command::{EErase, EraseTarget};
 use sierradb_protocol::reply::Erased;
-use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, StreamId};
+use sierradb_protocol::tenant::is_server_stream;
+use sierradb_protocol::{
+    ErrorCode, Filter, PartitionId, Quoted, Refusal, Selector, StreamId, Tenant,
+};
 use uuid::Uuid;
 
 use super::leader::{CommitGuard, Leader, audit_metadata};
@@ -22,6 +27,8 @@ use super::message::{
 };
 use super::route::{bucket_of, find_stream, run_step};
 use super::{RemovalService, notice, other_keys, pending_nodes};
+use crate::base::errors;
+use crate::base::knobs::REMOVAL_STEP_BYTES;
 use crate::base::limits::{REMOVAL_STEP_TIME, UNREDACTED_MAX};
 use crate::services::users::{Access, User};
 
@@ -98,13 +105,88 @@ pub(crate) async fn run(
     Ok(reply)
 }
 
+/// Runs `ETENANT ERASE` on the node that received it. It closes the tenant first, so that its search misses no event.
+pub(crate) async fn erase_tenant(
+    service: &RemovalService,
+    user: &User,
+    tenant: &Tenant,
+    reason: &str,
+) -> Result<Erased, Refusal> {
+    let (database, audit) = (&service.database, &audit_metadata(&user.name, reason));
+    database.require_tenant(tenant).await?;
+    database.require_capability(Feature::Redaction).await?;
+    database
+        .set_closed(&service.io, tenant, !mutant!(service.io, erased_tenant_stays_open))
+        .await?;
+    // The packages of 0.8.0 keep the snapshots of its streams outside the tenant.
+    let streams = Selector::new().prefix(tenant.prefix()).prefix(format!("snapshot-@{tenant}/"));
+    let (search, mut tallies) = (Search::new(Filter::from(streams).without_payload()), Vec::new());
+    for partition in database.partitions_for(tenant) {
+        let mut next = Some(0);
+        while next.is_some() {
+            let (events, unreadable) =
+                find_next_events(service, partition, &search, &mut next).await?;
+            let mut tally =
+                erase_events(service, bucket_of(service, partition.get()), events, audit).await?;
+            tally.new_ids.clear();
+            tallies.push(EraseTotals { unreadable, ..tally });
+        }
+    }
+    let reply @ Erased { erased, skipped, pending, .. } = finish_erasure(service, tallies).await;
+    tracing::info!(target: "sierradb_server::removal::erase", user = user.name, reason, %tenant, erased, skipped, pending, "erased a tenant");
+    Ok(reply)
+}
+
+/// Searches from the sequence `next` for as many events as one notice lists, so that a repeated command stores no other
+/// notices. Also returns the number of corrupt events that it has passed.
+async fn find_next_events(
+    service: &RemovalService,
+    partition: PartitionId,
+    search: &Search,
+    next: &mut Option<u64>,
+) -> Result<(Vec<LocatedEvent>, u64), Refusal> {
+    let (database, wanted) = (&service.database, notice::max_ids(service));
+    let (mut events, mut unreadable) = (Vec::new(), 0);
+    while let Some(start) = next.filter(|_| events.len() < wanted) {
+        let range = ReadRange::from(start, wanted - events.len());
+        let range = ReadRange { max_bytes: REMOVAL_STEP_BYTES.get(), ..range };
+        *next = match database.search_with_trimmed(partition, search, range).await {
+            Ok(page) => {
+                let found = page.events.iter().filter(|it| !is_server_stream(&it.stream_id));
+                events.extend(found.map(|it| LocatedEvent {
+                    event_id: it.event_id,
+                    key: it.partition_key,
+                    stream: StreamRef {
+                        partition: partition.get(),
+                        id: Bytes::copy_from_slice(&it.stream_id),
+                    },
+                    sequence: it.partition_sequence,
+                }));
+                page.has_more.then_some(page.next)
+            }
+            // A search fails only if its first event is corrupt. With other replicas, it has started a repair.
+            Err(ReadError::Damaged { .. } | ReadError::Disk { .. })
+                if !service.coordinator.is_replicated(bucket_of(service, partition.get())) =>
+            {
+                unreadable += 1;
+                Some(start + 1).filter(|it| *it < database.watermark(partition))
+            }
+            Err(error) => return Err(errors::read_refusal(error)),
+        };
+        tokio::task::yield_now().await;
+    }
+    Ok((events, unreadable))
+}
+
 /// Waits briefly for the nodes to overwrite the erased content, and combines the per-bucket results into the reply.
 async fn finish_erasure(service: &RemovalService, tallies: Vec<EraseTotals>) -> Erased {
     let mut reply = Erased::default();
     reply.erased = tallies.iter().map(|it| it.events - it.skipped).sum();
     reply.skipped = tallies.iter().map(|it| it.skipped).sum();
     reply.unreadable = tallies.iter().map(|it| it.unreadable).sum();
-    let marks = tallies.iter().filter_map(|it| it.mark).collect();
+    let latest: BTreeMap<_, _> =
+        tallies.iter().filter_map(|it| it.mark).map(|it| (it.bucket_id, it)).collect();
+    let marks = latest.into_values().collect();
     // A corrupt frame may still contain event content. Report it as pending, so that a client that checks only
     // `pending` does not assume that the erasure is complete.
     reply.pending =
@@ -185,11 +267,13 @@ async fn erase_events(
         let done = tally.add(run_step(service, bucket_id, step).await?)?;
         left = left.get(done.len()..).ok_or_else(unexpected_reply)?;
     }
-    let mut by_key = BTreeMap::<Uuid, Vec<Uuid>>::new();
-    events.iter().for_each(|it| by_key.entry(it.key).or_default().push(it.event_id));
+    let mut by_key = BTreeMap::new();
+    for LocatedEvent { key, stream, event_id, .. } in &events {
+        by_key.entry(*key).or_insert((stream, Vec::new())).1.push(*event_id);
+    }
     let mut notices = Vec::new();
-    for (key, ids) in &by_key {
-        notices.push(notice::send(service, *key, ids, &tally.new_ids));
+    for (key, (stream, ids)) in &by_key {
+        notices.push(notice::send(service, (*key, stream), ids, &tally.new_ids));
     }
     try_join_all(notices).await?;
     Ok(tally)
@@ -205,8 +289,8 @@ async fn erase_stream(
     let (mut tally, mut ids) = (EraseTotals::default(), Vec::new());
     while tally.events + tally.unreadable <= last {
         let from = tally.events + tally.unreadable;
-        let (stream, audit) = (stream.clone(), audit.clone());
-        match run_step(service, bucket_id, Step::EraseStream { stream, from, last, audit }).await {
+        let step = Step::EraseStream { stream: stream.clone(), from, last, audit: audit.clone() };
+        match run_step(service, bucket_id, step).await {
             // An erase step returns the events before a corrupt event, and fails only if its first event is corrupt. So
             // a read error means that the event at version `from` is corrupt.
             Err(cause)
@@ -223,10 +307,10 @@ async fn erase_stream(
         // Send only full erasure notices here, and carry the remaining ids over. If the grouping of ids depended on the
         // step size, a retried command would store different notices.
         let rest = ids.split_off(ids.len() - ids.len() % notice::max_ids(service));
-        notice::send(service, found.key, &ids, &tally.new_ids).await?;
+        notice::send(service, (found.key, stream), &ids, &tally.new_ids).await?;
         std::mem::replace(&mut ids, rest).iter().for_each(|it| _ = tally.new_ids.remove(it));
     }
-    notice::send(service, found.key, &ids, &tally.new_ids).await?;
+    notice::send(service, (found.key, stream), &ids, &tally.new_ids).await?;
     Ok(tally)
 }
 

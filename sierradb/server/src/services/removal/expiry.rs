@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use sierradb::internal::removal::FrameOutline;
 use sierradb::{EventRecord, Matches, ReadError, ReadRange, Search};
 use sierradb_io::{mutant, site};
+use sierradb_protocol::tenant::is_status_stream;
 use sierradb_protocol::{PartitionId, Selector};
 
 use super::leader::Leader;
@@ -308,7 +309,14 @@ impl<'a> ExpiryScan<'a> {
     async fn search(&self, start: u64, max_events: usize) -> Result<Matches, ReadError> {
         let search = Search::new(Selector::new().prefix(self.rule.prefix.clone()));
         let range = ReadRange { max_events, ..self.leader.step_range(start, self.end - 1) };
-        Box::pin(self.leader.database().search(self.partition, &search, range)).await
+        let mut page =
+            Box::pin(self.leader.database().search(self.partition, &search, range)).await?;
+        // An import of a dump with a trimmed status would close the tenant before it has stored its events.
+        while let Some(nth) = page.events.iter().position(|it| is_status_stream(&it.stream_id)) {
+            page.events.remove(nth);
+            page.append_times_ns.remove(nth);
+        }
+        Ok(page)
     }
 
     /// Returns the time at which an event exceeded the rule's `AGE`, or `None` if it is not that old.

@@ -4,6 +4,9 @@
 //! that id, and can claim the id or the notice's stream first. The notice then gets a random id, and if necessary a
 //! stream with a random suffix.
 //!
+//! A tenant's erasure gets two notices: the usual one, so that no filter for notices misses it, and one inside the tenant
+//! for the readers that are limited to it.
+//!
 //! # Invariants
 //! - A command that commits a tombstone appends a notice afterwards, regardless of what clients have stored.
 //! - A command that commits no tombstone appends a notice only if no notice with the same payload is visible.
@@ -16,11 +19,11 @@ use sierradb::id::uuid_v7_with_partition_hash_in;
 use sierradb::internal::removal::NOTICE_NAME;
 use sierradb::internal::{Arrival, EventDraft, IdOrigin};
 use sierradb::{AppendError, ExpectedVersion, ReadRange, Search, Transaction};
-use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, id};
+use sierradb_protocol::{EventName, Key, PartitionId, Refusal, Selector, Tenant, id};
 use uuid::Uuid;
 
 use super::RemovalService;
-use super::message::parse_stream_id;
+use super::message::{StreamRef, parse_stream_id};
 use super::route::{RETRY, bucket_of, classify_error};
 use crate::base::errors;
 use crate::base::limits::ERASURE_NOTICE_IDS;
@@ -33,19 +36,23 @@ pub(super) fn max_ids(service: &RemovalService) -> usize {
     usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, ERASURE_NOTICE_IDS)
 }
 
-/// Appends erasure notices for the event `ids` of one partition key. `new` contains the ids that this command has newly
+/// Appends erasure notices for the event `ids` of one partition key, which `stream` has. `new` contains the ids that this command has newly
 /// erased.
 pub(super) async fn send(
     service: &RemovalService,
-    key: Uuid,
+    (key, stream): (Uuid, &StreamRef),
     ids: &[Uuid],
     new: &BTreeSet<Uuid>,
 ) -> Result<(), Refusal> {
-    for ids in ids.chunks(max_ids(service)) {
+    let (own, tenant) = (format!("{NOTICE_NAME}.{key}"), Tenant::of(&stream.id));
+    let inside = tenant.filter(|it| it.key() == key).map(|it| it.prefix() + &own);
+    let streams = Vec::from_iter((0..).zip([own].into_iter().chain(inside)));
+    let pairs =
+        ids.chunks(max_ids(service)).flat_map(|ids| streams.iter().map(move |it| (ids, it)));
+    for (ids, (nth, stream)) in Vec::from_iter(pairs) {
         let payload = Bytes::from(serde_json::json!({ "event_ids": ids }).to_string());
-        let notice =
-            ErasureNotice { service, key, stream: format!("{NOTICE_NAME}.{key}"), payload };
-        let from = match notice.append(id::event_id_of_write(key, &notice.payload, 0)).await? {
+        let notice = ErasureNotice { service, key, stream: stream.clone(), payload };
+        let from = match notice.append(id::event_id_of_write(key, &notice.payload, *nth)).await? {
             AppendOutcome::Stored => continue,
 
             AppendOutcome::Repeated { sequence } => sequence,
@@ -127,12 +134,7 @@ impl ErasureNotice<'_> {
             .with_key(Key::Uuid(self.key));
         loop {
             let range = ReadRange::from(from, 1);
-            // In a cluster, search through the node directly. `Store::search` may read a stale replica and miss the
-            // notice that a previous `EERASE` appended.
-            let found = match store.node() {
-                Some(node) => Box::pin(node.search(partition, &search, range)).await,
-                None => Box::pin(store.local().search(partition, &search, range)).await,
-            };
+            let found = store.search_latest(partition, &search, range).await;
             let found = found.map_err(errors::read_refusal)?;
             let is_equal = found.events.iter().any(|it| it.payload == self.payload);
             if is_equal || !found.has_more {

@@ -16,7 +16,7 @@ use sierradb::internal::{Arrival, Feature};
 use sierradb::{AppendError, Direction, ExpectedVersion, ReadRange};
 use sierradb_protocol::command::RetentionRule;
 use sierradb_protocol::reply::ListedRule;
-use sierradb_protocol::{Filter, PartitionId, Quoted, Refusal};
+use sierradb_protocol::{Filter, PartitionId, Quoted, Refusal, prefix};
 
 use super::RemovalService;
 use super::leader::audit_metadata;
@@ -65,7 +65,7 @@ impl Rule {
     }
 
     pub(super) fn covers(&self, stream_id: &[u8]) -> bool {
-        stream_id.starts_with(self.prefix.as_bytes())
+        prefix::matches(self.prefix.as_bytes(), stream_id)
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn list(
     user: &User,
 ) -> Result<Vec<ListedRule>, Refusal> {
     let mut rules = read(service).await?.rules;
-    rules.retain(Rule::has_limit);
+    rules.retain(|it| it.has_limit() && !permissions::is_foreign(user, &it.prefix));
     if rules.is_empty() {
         return Ok(Vec::new());
     }

@@ -9,7 +9,8 @@ use sierradb::internal::removal::Outline;
 use sierradb::{Direction, EventRef, EventVisitor, ReadError, ReadRange};
 use sierradb_protocol::command::{ETrim, TrimAction};
 use sierradb_protocol::id::default_partition_key;
-use sierradb_protocol::{ErrorCode, PartitionId, Refusal};
+use sierradb_protocol::tenant::is_status_stream;
+use sierradb_protocol::{ErrorCode, PartitionId, Quoted, Refusal, prefix};
 
 use super::RemovalService;
 use super::leader::{CommitGuard, Leader, audit_metadata};
@@ -31,6 +32,9 @@ pub(crate) async fn run(
 ) -> Result<u64, Refusal> {
     let (stream, found) = find_stream(service, &command.stream_id, command.partition_key).await?;
     if let TrimAction::Before(before @ 1..) = command.action {
+        if is_status_stream(&stream.id) {
+            return Err(Refusal::ServerStream { stream_id: Quoted::new(&stream.id) });
+        }
         if before > found.last_version + 1 {
             return Err(Refusal::TrimBeyondEnd { before, last: found.last_version });
         }
@@ -286,7 +290,7 @@ pub(super) async fn restore_prefix_step(
         left = left.get(page.len()..).filter(|_| !page.is_empty()).ok_or(StepError::Retry)?;
         for event in page {
             position = event.sequence;
-            if event.stream_id.starts_with(prefix.as_bytes()) {
+            if prefix::matches(prefix.as_bytes(), &event.stream_id) {
                 if !streams.contains_key(&event.stream_id) {
                     let Some(is_newest) = is_newest_trimmed(leader, partition, &event).await?
                     else {

@@ -76,6 +76,8 @@ impl DenialLog {
                 user.as_str(),
             ),
             Refusal::StreamsDenied { user }
+            | Refusal::OutsideTenant { user }
+            | Refusal::IdsDenied { user }
             | Refusal::EventDenied { user }
             | Refusal::EraseDenied { user, .. }
             | Refusal::PrefixDenied { user, .. } => (

@@ -5,8 +5,14 @@
 //! only counts require no stream access. The `EGET` handler does its own check, and finds only events that the user may
 //! read.
 
-use sierradb_protocol::command::{Acl, Command, EWrite, Entry, Needs, Pattern, Properties, Topic};
-use sierradb_protocol::{Condition, Filter, Quoted, Refusal, Selector, StreamId};
+use sierradb_protocol::command::{
+    Acl, AppendEvent, Command, EWrite, Entry, Needs, Pattern, Properties, Topic,
+};
+use sierradb_protocol::tenant::{is_server_stream, tenant_key, tenant_of};
+use sierradb_protocol::{
+    Condition, Filter, GroupName, Key, Quoted, Refusal, Selector, StreamId, Tenant, prefix,
+};
+use uuid::{Uuid, Version};
 
 use super::user::{Access, User, literal_prefix};
 
@@ -22,14 +28,21 @@ pub(crate) fn check(user: &User, command: &Command) -> Result<(), Refusal> {
     let entry = Entry::of(command);
 
     check_command(user, entry)?;
+    match command {
+        // The reply must not tell whether another tenant has that group.
+        Command::EGroup(it) => it.group().map_or(Ok(()), |name| check_group_name(user, name))?,
+        Command::EAppend(it) => check_ids(user, it.partition_key, [&it.event])?,
+        Command::EMAppend(it) => check_ids(user, Some(it.partition_key), &it.events)?,
+        Command::EWrite(it) => {
+            check_ids(user, it.key.as_ref().map(Key::uuid), it.events.iter().map(|it| &it.event))?;
+        }
+        _ => {}
+    }
     let read = |stream_id| check_stream(user, Access::Read, stream_id);
     let write = |stream_id| check_stream(user, Access::Write, stream_id);
     match Properties::of(command).needs {
         Needs::Nothing => Ok(()),
-        Needs::Command(name) => check_command(
-            user,
-            Entry::find(name.as_bytes()).ok_or_else(|| command_denied(user, entry))?,
-        ),
+        Needs::Command(name) => check_named_command(user, name),
         Needs::Read(stream_id) => read(stream_id),
         Needs::ReadEach(streams) => streams.iter().try_for_each(|it| read(&it.stream_id)),
         Needs::ReadPrefix(prefix) => check_prefix(user, prefix),
@@ -45,7 +58,9 @@ pub(crate) fn check(user: &User, command: &Command) -> Result<(), Refusal> {
         }),
         Needs::Write(stream_id) => write(stream_id),
         Needs::WriteEach(events) => events.iter().try_for_each(|event| write(&event.stream_id)),
-        Needs::WritePrefix(prefix) => check_retention_rule(user, prefix),
+        Needs::WritePrefix(prefix) => check_write_prefix(user, prefix),
+        Needs::ReadTenant(tenant) => check_prefix(user, tenant.prefix().as_bytes()),
+        Needs::WriteTenant(tenant) => check_write_prefix(user, &tenant.prefix()),
         Needs::WriteAndCheck(command) => check_write(user, command),
     }
 }
@@ -62,8 +77,54 @@ fn command_denied(user: &User, entry: Entry) -> Refusal {
     Refusal::CommandDenied { user: user.name.clone(), command: entry.name() }
 }
 
-/// Checks that `user` may append to every stream that a retention rule for `prefix` can trim.
-fn check_retention_rule(user: &User, prefix: &str) -> Result<(), Refusal> {
+/// Whether `name`, of a group or a retention rule, lies in a tenant for which the user has no pattern.
+pub(crate) fn is_foreign(user: &User, name: &str) -> bool {
+    let mut patterns = user.prefixes(Access::Read).chain(user.prefixes(Access::Write));
+    let tenant = Tenant::of(name.as_bytes()).map(|it| it.prefix());
+    tenant.is_some_and(|own| !patterns.any(|it| prefix::overlap(it, own.as_bytes())))
+}
+
+/// Checks that a group with this name can be the user's business.
+pub(crate) fn check_group_name(user: &User, name: &GroupName) -> Result<(), Refusal> {
+    let is_plain = tenant_of(name.as_str().as_bytes()).is_none();
+    match is_foreign(user, name.as_str()) || is_plain && user.is_confined_to_tenants() {
+        true => Err(streams_denied(user)),
+        false => Ok(()),
+    }
+}
+
+/// Checks that a tenant's user can neither take nor probe the event ids that follow from the write ids of others.
+fn check_ids<'a>(
+    user: &User,
+    key: Option<Uuid>,
+    events: impl IntoIterator<Item = &'a AppendEvent>,
+) -> Result<(), Refusal> {
+    if !user.is_confined_to_tenants() {
+        return Ok(());
+    }
+    let mut events = events.into_iter().peekable();
+    let tenant = events.peek().and_then(|it| tenant_of(it.stream_id.as_bytes()));
+    let is_foreign_key = key.is_some() && key != tenant.map(tenant_key);
+    let is_derived = |id: Uuid| id.get_version() == Some(Version::Custom);
+    match is_foreign_key || events.any(|it| it.event_id.is_some_and(is_derived)) {
+        true => Err(Refusal::IdsDenied { user: user.name.clone() }),
+        false => Ok(()),
+    }
+}
+
+fn streams_denied(user: &User) -> Refusal {
+    match user.is_confined_to_tenants() {
+        true => Refusal::OutsideTenant { user: user.name.clone() },
+        false => Refusal::StreamsDenied { user: user.name.clone() },
+    }
+}
+
+fn check_named_command(user: &User, name: &str) -> Result<(), Refusal> {
+    check_command(user, Entry::find(name.as_bytes()).expect("the table has the command"))
+}
+
+/// Checks that `user` may append to every stream that `prefix` matches.
+fn check_write_prefix(user: &User, prefix: &str) -> Result<(), Refusal> {
     if user.may_access_prefix(Access::Write, prefix.as_bytes()) {
         return Ok(());
     }
@@ -88,6 +149,10 @@ fn check_selector(user: &User, selector: &Selector) -> Result<(), Refusal> {
 }
 
 fn check_write(user: &User, write: &EWrite) -> Result<(), Refusal> {
+    // A copy can make an id ambiguous, which stops all requests without a key.
+    if write.is_copy {
+        check_named_command(user, "estreamid|choose")?;
+    }
     let mut streams = write.events.iter().map(|it| &it.event.stream_id);
     streams.try_for_each(|id| check_stream(user, Access::Write, id))?;
     write.conditions.iter().try_for_each(|condition| match condition {
@@ -104,7 +169,11 @@ fn check_write(user: &User, write: &EWrite) -> Result<(), Refusal> {
 
 fn check_stream(user: &User, access: Access, stream_id: &StreamId) -> Result<(), Refusal> {
     if user.may_access(access, stream_id.as_bytes()) {
-        return Ok(());
+        // An append to these streams can open a closed tenant.
+        return match access == Access::Write && is_server_stream(stream_id.as_bytes()) {
+            true => check_named_command(user, "etenant|open"),
+            false => Ok(()),
+        };
     }
     let access = if access == Access::Read { "read" } else { "append to" };
     let stream_id = Quoted::new(stream_id.as_bytes());
@@ -114,6 +183,6 @@ fn check_stream(user: &User, access: Access, stream_id: &StreamId) -> Result<(),
 fn check_prefix(user: &User, prefix: &[u8]) -> Result<(), Refusal> {
     match user.may_access_prefix(Access::Read, prefix) {
         true => Ok(()),
-        false => Err(Refusal::StreamsDenied { user: user.name.clone() }),
+        false => Err(streams_denied(user)),
     }
 }

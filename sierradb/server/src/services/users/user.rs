@@ -5,12 +5,16 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use sierradb_io::{Io, cold_sort_by_key};
 use sierradb_protocol::command::{CATEGORIES, Entry};
-use sierradb_protocol::{Quoted, glob_matches_exactly};
+use sierradb_protocol::tenant::tenant_of;
+use sierradb_protocol::{Quoted, glob_matches_exactly, prefix};
 
 use super::password::{Password, PasswordDigest};
 use crate::base::limits::{MAX_PASSWORDS, MAX_RULE_BYTES, MAX_STREAM_RULES, MAX_USER_NAME_BYTES};
 
 mod no_op_rules;
+
+/// The commands that the previous release lacks.
+const NEW_COMMANDS: [&str; 2] = ["ESTREAMID", "ETENANT"];
 
 /// The subcommands that [`User::summary`] leaves out, except `EGROUP SKIP`, by their names in rules.
 const NEW_SUBCOMMANDS: [(&str, (&str, &str)); 3] = [
@@ -365,13 +369,19 @@ impl User {
     /// Whether the user has `access` to all streams that begin with `prefix`, through a pattern `<head>*` where
     /// `prefix` starts with `<head>`.
     pub(super) fn may_access_prefix(&self, access: Access, prefix: &[u8]) -> bool {
-        self.prefixes(access).any(|head| prefix.starts_with(head))
+        self.prefixes(access).any(|head| prefix::literal_part(prefix).starts_with(head))
     }
 
     /// Returns the literal prefix of each pattern of the form `<prefix>*` that grants `access`.
     pub(crate) fn prefixes(&self, access: Access) -> impl Iterator<Item = &[u8]> {
         let heads = self.globs(access).filter_map(|glob| glob.strip_suffix(b"*"));
         heads.filter(|head| literal_prefix(head) == *head)
+    }
+
+    /// Whether the user has patterns, and each lies inside a tenant.
+    pub(crate) fn is_confined_to_tenants(&self) -> bool {
+        let is_inside = |glob: &str| tenant_of(literal_prefix(glob.as_bytes())).is_some();
+        !self.streams.is_empty() && self.streams.iter().all(|it| is_inside(&it.glob))
     }
 
     fn globs(&self, access: Access) -> impl Iterator<Item = &[u8]> {
@@ -424,14 +434,17 @@ impl User {
         // Nodes of the previous release compare a digest of this text, so it must not change. The categories that grant
         // `SEEK` grant `SKIP` as well, so it is mentioned only if a rule has separated the two.
         let (seek, skip) = (("EGROUP", "SEEK"), ("EGROUP", "SKIP"));
-        let commands =
-            self.commands.iter().filter(|it| **it != skip && ![it.0, it.1].contains(&"ESTREAMID"));
+        let commands = self.commands.iter().filter(|it| {
+            **it != skip && !NEW_COMMANDS.iter().any(|new| [it.0, it.1].contains(new))
+        });
         let commands = commands.filter(|it| NEW_SUBCOMMANDS.iter().all(|(_, key)| key != *it));
         words.extend(commands.map(|(parent, name)| format!("+{parent}|{name}")));
         if self.commands.contains(&seek) != self.commands.contains(&skip) {
             words.push("skip-differs".to_owned());
         }
-        words.extend(self.command_rules.iter().filter(|it| it.contains("estreamid")).cloned());
+        let names_new =
+            |rule: &&String| NEW_COMMANDS.iter().any(|it| rule.contains(&it.to_lowercase()));
+        words.extend(self.command_rules.iter().filter(names_new).cloned());
         // Each of these is mentioned only if a rule that names it has changed the outcome.
         for (name, key) in NEW_SUBCOMMANDS {
             let others = self.command_rules.iter().filter(|rule| rule.get(1..) != Some(name));

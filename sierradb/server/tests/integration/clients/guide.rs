@@ -20,7 +20,8 @@ use crate::clients::server::Server;
 
 const FINDING: &str = include_str!("../../../../docs/guide/finding-events.md");
 const CONDITIONS: &str = include_str!("../../../../docs/guide/conditions.md");
-const KEYS: &str = include_str!("../../../../docs/guide/keys.md");
+const KEYS: &str = include_str!("../../../../docs/reference/keys.md");
+const TENANTS: &str = include_str!("../../../../docs/guide/tenants.md");
 const RETENTION: &str = include_str!("../../../../docs/guide/retention.md");
 
 /// The number of concurrent writers in the tests of conditional writes.
@@ -126,9 +127,13 @@ async fn invoice(client: &SierraClient, order: u64) -> u64 {
 fn redis_cli_examples_in_the_guide_print_the_documented_output() {
     let Some(_) = program("redis-cli", &["--version"]) else { return };
     let default = KeyRule::WholeName;
-    for (page, rule) in
-        [(FINDING, default), (CONDITIONS, default), (KEYS, KeyRule::Braces), (RETENTION, default)]
-    {
+    for (page, rule) in [
+        (FINDING, default),
+        (CONDITIONS, default),
+        (KEYS, KeyRule::Braces),
+        (TENANTS, default),
+        (RETENTION, default),
+    ] {
         let examples = examples(page);
         assert!(examples.len() >= 3, "a page has lost its examples");
         with_server(rule, |port| {

@@ -12,7 +12,9 @@ use sierradb_io::{mutant, site};
 use sierradb_net::RespError;
 use sierradb_protocol::command::{AllStart, Command, EAll};
 use sierradb_protocol::reply::{Event, EventPage};
-use sierradb_protocol::{ErrorCode, PartitionId, PartitionSelector, Position, Selector, Value};
+use sierradb_protocol::{
+    ErrorCode, PartitionId, PartitionSelector, Position, Selector, Tenant, Value,
+};
 
 use super::{BoundedSource, DumpError, Dumper, Source, warnings};
 use crate::data::positions::BEFORE_ALL;
@@ -118,7 +120,11 @@ impl Dumper<'_, '_> {
 
     /// Returns whether the filter leaves out the notice of an erasure after `--after`, or the user may not find out.
     async fn may_hide_notices(&mut self) -> Result<bool, DumpError> {
-        let mut read = self.ordered_command(Selector::new().prefix(format!("{NOTICE_NAME}.")));
+        let mut notices = Selector::new().name(NOTICE_NAME);
+        // The notices of tenants lie inside them.
+        let tenants = self.selector.prefixes.iter().map(|it| Some(Tenant::of(it)?.prefix().into()));
+        notices.prefixes = tenants.collect::<Option<_>>().unwrap_or_default();
+        let mut read = self.ordered_command(notices);
         loop {
             let reply = self.request_page(&read).await;
             if is_forbidden(&reply) {

@@ -7,6 +7,7 @@ use sierradb_net::RespError;
 use sierradb_protocol::Position;
 use sierradb_protocol::command::AllStart;
 use sierradb_protocol::reply::{Event, EventPage};
+use sierradb_protocol::tenant::is_notice_stream;
 use uuid::Uuid;
 
 use super::{DumpError, Dumper};
@@ -57,7 +58,9 @@ impl Dumper<'_, '_> {
                 reply => EventPage::read(&reply?)?,
             };
             let is_imported = |it: &&Event| {
-                self.filter.is_in_time_range(it) && !it.stream_id.starts_with(notices.as_bytes())
+                self.filter.is_in_time_range(it)
+                    && !it.stream_id.starts_with(notices.as_bytes())
+                    && !is_notice_stream(&it.stream_id)
             };
             let found = page.events.iter().find(is_imported).map(|event| Predecessor {
                 event_id: event.event_id,

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use sierradb_net::{RespClient, RespError};
 use sierradb_protocol::command::{ESInfo, EStreams};
 use sierradb_protocol::reply::{StreamInfo, StreamPage};
-use sierradb_protocol::{Command, Cursor, ErrorCode, PartitionId, PartitionSelector, StreamId};
+use sierradb_protocol::{
+    Command, Cursor, ErrorCode, PartitionId, PartitionSelector, StreamId, prefix,
+};
 use uuid::Uuid;
 
 use super::{DumpError, Source};
@@ -23,7 +25,8 @@ pub(super) struct StreamLister<'a> {
 
 impl<'a> StreamLister<'a> {
     pub(super) fn new(only: Option<&'a Source>, prefixes: &[Bytes]) -> Self {
-        Self { only, prefixes: disjoint_prefixes(prefixes), cursor: Cursor::default() }
+        let prefixes = if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes.to_vec() };
+        Self { only, prefixes, cursor: Cursor::default() }
     }
 
     /// Returns the next streams, or `None` at the end.
@@ -46,34 +49,37 @@ impl<'a> StreamLister<'a> {
         peer: &mut RespClient,
         prefix: Bytes,
     ) -> Result<Vec<Command>, DumpError> {
-        let count = peer.partitions;
-        let partition = match self.only {
-            Some(Source::Stream(id, key)) => {
-                let is_selected = id.as_bytes().starts_with(&prefix);
-                return Ok(Vec::from_iter(is_selected.then(|| esinfo_command(id.clone(), *key))));
-            }
-            Some(Source::Partition(PartitionSelector::Id(id))) => Some(*id),
-            Some(Source::Partition(PartitionSelector::Key(key))) => {
-                Some(PartitionId::of_key(*key, count))
-            }
-            None => None,
-        };
+        // A stream that several prefixes match is listed with the last of them.
+        let is_due = |id: &[u8]| !self.prefixes.iter().any(|it| prefix::matches(it, id));
+        if let Some(Source::Stream(id, key)) = self.only {
+            let is_selected = prefix::matches(&prefix, id.as_bytes()) && is_due(id.as_bytes());
+            return Ok(Vec::from_iter(is_selected.then(|| esinfo_command(id.clone(), *key))));
+        }
         let next = Command::EStreams(EStreams {
             cursor: std::mem::take(&mut self.cursor),
             prefix: (!prefix.is_empty()).then(|| prefix.clone()),
             count: Some(PAGE_STREAMS),
         });
         let page = StreamPage::read(&peer.request(&next).await.map_err(explain_refusal)?)?;
-        if page.has_more {
-            self.prefixes.push(prefix);
-            self.cursor = page.cursor;
-        }
         let mut questions = Vec::new();
         for stream in page.streams {
-            if partition.is_none_or(|it| it == PartitionId::of_key(stream.partition_key, count)) {
+            let is_selected = match self.only {
+                Some(Source::Partition(PartitionSelector::Id(id))) => {
+                    *id == PartitionId::of_key(stream.partition_key, peer.partitions)
+                }
+                Some(Source::Partition(PartitionSelector::Key(key))) => {
+                    *key == stream.partition_key
+                }
+                Some(Source::Stream(..)) | None => true,
+            };
+            if is_selected && is_due(&stream.stream_id) {
                 let id = parse_stream_id(stream.stream_id)?;
                 questions.push(esinfo_command(id, Some(stream.partition_key)));
             }
+        }
+        if page.has_more {
+            self.prefixes.push(prefix);
+            self.cursor = page.cursor;
         }
         Ok(questions)
     }
@@ -88,15 +94,6 @@ fn explain_refusal(error: RespError) -> DumpError {
         RespError::Refused { code: ErrorCode::ReadErr, .. } => DumpError::Corrupt(error),
         error => error.into(),
     }
-}
-
-/// Removes every prefix that starts with another prefix in the list, so that no stream matches twice. For an empty
-/// list, returns the empty prefix, which matches all streams.
-fn disjoint_prefixes(prefixes: &[Bytes]) -> Vec<Bytes> {
-    let mut sorted = if prefixes.is_empty() { vec![Bytes::new()] } else { prefixes.to_vec() };
-    sorted.sort_unstable();
-    sorted.dedup_by(|longer, shorter| longer.starts_with(shorter));
-    sorted
 }
 
 pub(super) fn parse_stream_id(id: Bytes) -> Result<StreamId, DumpError> {

@@ -2,9 +2,10 @@
 
 use sierradb::internal::Feature;
 use sierradb_net::{RespClient, RespError};
-use sierradb_protocol::command::{Acl, EGroup, ERetain};
-use sierradb_protocol::{Command, Syntax, quote_word};
+use sierradb_protocol::command::{Acl, EGroup, ERetain, ETenant};
+use sierradb_protocol::{Command, ErrorCode, Refusal, Syntax, Tenant, quote_word};
 
+use crate::base::messages::has_wildcard;
 use crate::base::reply_fields::items;
 use crate::cli::tool::DumpFilter;
 use crate::cli::tool::server_info::ServerInfo;
@@ -18,14 +19,53 @@ out of order.";
 
 pub(super) const HIDDEN_NOTICES_WARNING: &str = "\
 warning: events of earlier dumps may have been erased since, and the filter leaves out the notices of erasures. To find such \
-events in a copy, also import a dump with the same --after and only --prefix sierradb.erased.";
+events in a copy, also import a dump with the same --after and only --name sierradb.erased";
 
 /// Returns an explanation for each filter value that contains `*`, because filters have no wildcards.
 pub(super) fn wildcards(filter: &DumpFilter) -> Vec<String> {
     let flags = [("prefix", &filter.prefix), ("name", &filter.name), ("tag", &filter.tag)];
     let values =
         flags.into_iter().flat_map(|(flag, values)| values.iter().map(move |it| (flag, it)));
-    values.filter(|(_, it)| it.contains('*')).map(|(flag, it)| explain_wildcard(flag, it)).collect()
+    let mistakes = values.filter(|(flag, it)| has_wildcard(it.as_bytes(), *flag == "prefix"));
+    mistakes.map(|(flag, it)| explain_wildcard(flag, it)).collect()
+}
+
+/// Explains a prefix that is a tenant's without its slash, because the dump would include other tenants.
+pub(super) async fn missing_slash(
+    peer: &mut RespClient,
+    filter: &DumpFilter,
+) -> Result<Option<String>, RespError> {
+    for tenant in filter.prefix.iter().filter_map(|it| Tenant::new(it.strip_prefix('@')?).ok()) {
+        if has_events(peer, &tenant).await? == Some(true) {
+            return Ok(Some(format!(
+                "--prefix @{tenant} also matches tenants with longer names; give --prefix @{tenant}/"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Explains an empty dump by a tenant that does not exist, because the real one may be erased next.
+pub(super) async fn unknown_tenant(
+    peer: &mut RespClient,
+    filter: &DumpFilter,
+) -> Result<Option<String>, RespError> {
+    for tenant in filter.prefix.iter().filter_map(|it| Tenant::of(it.as_bytes())) {
+        if has_events(peer, &tenant).await? == Some(false) {
+            return Ok(Some(Refusal::NoSuchTenant { tenant }.to_string()));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns `None` if the user may not find out, or the server is too old.
+async fn has_events(peer: &mut RespClient, tenant: &Tenant) -> Result<Option<bool>, RespError> {
+    peer.queue(&ETenant::Info(tenant.clone()).into());
+    match peer.next_reply().await {
+        Ok(_) => Ok(Some(true)),
+        Err(RespError::Refused { code, .. }) => Ok((code == ErrorCode::NotFound).then_some(false)),
+        Err(error) => Err(error),
+    }
 }
 
 pub(super) fn explain_wildcard(flag: &str, value: &str) -> String {

@@ -105,7 +105,9 @@ pub(super) fn group_warnings(
     // Option names never contain `*`, so the first argument that contains it is a value, and the previous argument is
     // its option name.
     let mut pairs = group.filter.iter().zip(group.filter.iter().skip(1));
-    let Some((option, _)) = pairs.find(|(_, value)| messages::has_wildcard(value)) else {
+    let Some((option, _)) =
+        pairs.find(|(option, value)| messages::has_wildcard(value, *option == "PREFIX"))
+    else {
         return Ok(());
     };
     let problem = messages::wildcard_warning(&String::from_utf8_lossy(option));

@@ -1,5 +1,6 @@
 //! Chooses the partition key of each imported event, according to the server's key rule.
 
+use sierradb_protocol::tenant::{tenant_key, tenant_of};
 use sierradb_protocol::{KeyRule, StreamId};
 use uuid::Uuid;
 
@@ -47,6 +48,10 @@ impl KeyPolicy {
     /// Returns the partition key to store for an event whose key in the input is `key`. Fails if commands without a key
     /// found the stream in the dumped database, and would not find it in this one.
     pub(super) fn convert_key(&self, stream: &StreamId, key: Uuid) -> Result<Uuid, String> {
+        // No rule applies to a tenant's stream, but an older release can have given it any key.
+        if let Some(own) = tenant_of(stream.as_bytes()).map(tenant_key) {
+            return Ok(if self.foreign == ForeignKeys::Convert { own } else { key });
+        }
         if self.rule == Ok(KeyRule::Single) {
             let only = self.default_key(stream)?;
             return (self.foreign == ForeignKeys::Convert || key == only).then_some(only).ok_or_else(|| format!("stream {stream} has its own partition key, but the server's key rule is 'single'; add --rekey"));
@@ -87,7 +92,8 @@ fn parse_key_rule(name: Option<&str>) -> Result<KeyRule, String> {
 }
 
 fn depends_on_rule(stream: &StreamId) -> bool {
-    KeyRule::Braces.text(stream.as_bytes()) != stream.as_bytes()
+    let id = stream.as_bytes();
+    KeyRule::Braces.text(id) != id && tenant_of(id).is_none()
 }
 
 /// Returns the key rule that derives `key` from the stream id. Returns `None` if no rule or several rules do, or if the

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sierradb::internal::removal::NOTICE_NAME;
 use sierradb_protocol::command::AppendEvent;
 use sierradb_protocol::id::{event_id_of_write, parse_uuid};
+use sierradb_protocol::tenant::is_notice_stream;
 use sierradb_protocol::{EventName, KeyRule, StreamId, check_tags};
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
@@ -167,12 +168,12 @@ impl EventLine {
         !(self.event.payload.is_empty() && self.event.metadata.is_empty() && self.tags.is_empty())
     }
 
-    /// Returns whether the event belongs to a `sierradb.erased.<partition key>` stream, in which the server records
-    /// erasures for the event's partition key.
+    /// Returns whether the event belongs to the stream in which the server announces the erasures of its key or tenant.
     pub(super) fn is_in_notice_stream(&self) -> bool {
         let rest = self.event.stream_id.as_str().strip_prefix(NOTICE_NAME);
         let key = rest.and_then(|rest| rest.strip_prefix('.')?.split('.').next());
         key.is_some_and(|key| parse_uuid(key.as_bytes()) == Some(self.partition_key))
+            || is_notice_stream(self.event.stream_id.as_bytes())
     }
 
     /// Whether the event is named `sierradb.erased`.

@@ -10,7 +10,6 @@ use std::ops::Bound;
 use sierradb_io::Mono;
 
 use super::{Batch, Cursor, ParkState};
-use crate::base::knobs::LANE_PARKED_MAX;
 
 /// The wait of one track after `EGROUP FAIL` or a failed read of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,15 +51,15 @@ impl Cursor {
         &self,
         now: Mono,
     ) -> Option<(&String, &ParkState)> {
-        self.parks.iter().find(|(_, it)| self.can_retry(it, now))
+        self.parks.iter().find(|(name, it)| self.can_retry(name, it, now))
     }
 
-    fn can_retry(&self, park: &ParkState, now: Mono) -> bool {
+    fn can_retry(&self, name: &str, park: &ParkState, now: Mono) -> bool {
         // `RETRY … FROM` can move a stream's position ahead of the main position. Its retry then waits until the main position
-        // has caught up, so that the skipped events are not delivered.
+        // has caught up, so that the skipped events are not delivered. A crash can leave a tenant's position ahead too.
         (park.is_retrying || park.is_revisited)
-            && park.position.next <= self.position.next
             && park.backoff.has_elapsed(now)
+            && (park.position.next..=self.position.next).contains(&self.end_of(name))
     }
 
     /// Returns the parked stream whose turn it is, or `None` for the main track, which can deliver events before `end`.
@@ -74,7 +73,7 @@ impl Cursor {
         if let Some((batch, is_complete)) = &self.turns.last_retry
             && let Some(stream) = batch.parked_stream()
         {
-            let park = self.parks.get(stream).filter(|it| self.can_retry(it, now));
+            let park = self.parks.get(stream).filter(|it| self.can_retry(stream, it, now));
             let position = park.map(|it| it.position.next);
             // Unpark the stream before the main track passes more of its events, or a busy stream would never catch up.
             if *is_complete && position >= Some(batch.end) {
@@ -86,7 +85,7 @@ impl Cursor {
                 Bound::Excluded(stream)
             };
             let mut rest = self.parks.range::<str, _>((from, Bound::Unbounded));
-            next = rest.find(|(_, it)| self.can_retry(it, now));
+            next = rest.find(|(name, it)| self.can_retry(name, it, now));
         }
         if self.position.next < self.turns.main_until
             && !(next.is_some() && self.awaits_park_slot())
@@ -114,10 +113,18 @@ impl Cursor {
         turns.last_main = batch.first;
     }
 
-    /// Returns whether another stream can be parked. If not, records that the event at `sequence` waits for room.
-    pub(in crate::services::groups) fn request_park_slot(&mut self, sequence: u64) -> bool {
-        let has_room = self.parks.len() < LANE_PARKED_MAX.get();
-        self.turns.unparkable = (!has_room).then_some(sequence);
+    /// Returns whether `stream` can be parked. If not, and `batch` is on the main track, records that its event at `sequence`
+    /// waits for room.
+    pub(in crate::services::groups) fn request_park_slot(
+        &mut self,
+        batch: &Batch,
+        stream: &str,
+        sequence: u64,
+    ) -> bool {
+        let has_room = self.parks.contains_key(stream) || self.has_park_slot(stream);
+        if batch.retry.is_none() {
+            self.turns.unparkable = (!has_room).then_some(sequence);
+        }
         has_room
     }
 

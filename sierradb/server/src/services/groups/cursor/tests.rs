@@ -107,7 +107,7 @@ fn a_failed_revisit_changes_no_saved_park_and_lets_the_main_track_catch_up() {
     };
     cursor.advance(&batch, 0);
     cursor.record_failure(&batch);
-    let reason = cursor.auto_park_reason(&batch, None).unwrap();
+    let reason = cursor.auto_park_reason(&batch, "a", None).unwrap();
     cursor.park(&batch, "a", 0, 0, reason);
     assert_eq!((cursor.take_changed_parks().len(), cursor.next_track(at(0), 9)), (0, None));
     cursor.position.advance(9);
@@ -122,7 +122,7 @@ fn used_up_tries_park_a_stream_only_below_the_limit_of_parked_streams() {
             cursor.park(&batch, &stream.to_string(), 0, 0, String::new());
         }
         cursor.record_failure(&batch);
-        assert_eq!(cursor.auto_park_reason(&batch, NonZeroU32::new(1)).as_deref(), expected);
+        assert_eq!(cursor.auto_park_reason(&batch, "new", NonZeroU32::new(1)).as_deref(), expected);
     }
 }
 
@@ -134,5 +134,33 @@ fn an_unparked_stream_does_not_inherit_the_failure_of_a_later_event() {
     cursor.record_delivery(&batch(2), false);
     cursor.record_failure(&batch(2));
     cursor.unpark("a");
-    assert_eq!(cursor.auto_park_reason(&batch(1), NonZeroU32::new(1)), None);
+    assert_eq!(cursor.auto_park_reason(&batch(1), "a", NonZeroU32::new(1)), None);
+}
+
+#[test]
+fn a_tenant_takes_its_failures_along_and_bounds_its_parked_streams() {
+    let mut cursor = Cursor::at(0);
+    cursor.park(&Batch::default(), "@a/parked", 0, 0, String::new());
+    cursor.park(&Batch::default(), "@a/", 0, 1, String::new());
+    cursor.record_failure(&Batch { first: Some(2), end: 3, events: 1, ..Batch::default() });
+    assert!(!cursor.isolate_tenant("plain", 3) && cursor.isolate_tenant("@a/x", 3));
+    cursor.position.advance(9);
+
+    let track = cursor.track_of("@a/y").unwrap().to_owned();
+    assert_eq!(tenant_prefix_of(&track), Some("@a/"));
+    assert_eq!(["@ab/y", "@a", "@a/"].map(|it| cursor.track_of(it)), [None, None, Some("@a/")]);
+    assert_eq!(
+        Vec::from_iter(cursor.positions().map(|it| (it.next, it.failures))),
+        [(9, 0), (2, 1)]
+    );
+    assert_eq!(["@a/parked", "@a/", &track].map(|it| cursor.end_of(it)), [2, 2, 9]);
+}
+
+#[test]
+fn a_tenant_that_fills_the_lane_leaves_places_for_the_others() {
+    let mut cursor = Cursor::at(0);
+    for stream in 0..PARKED_MAX {
+        cursor.park(&Batch::default(), &format!("@a/{stream}"), 0, 0, String::new());
+    }
+    assert_eq!(["@a/new", "@b/new", "new"].map(|it| cursor.has_park_slot(it)), [false, true, true]);
 }
