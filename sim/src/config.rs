@@ -218,6 +218,7 @@ impl DiskSpec {
     pub fn keyspace_size(&self) -> KeyspaceSize {
         KeyspaceSize {
             has_single_key: false,
+            has_tenants: false,
             seed: self.seed,
             partitions: self.partitions,
             keys: self.keys,

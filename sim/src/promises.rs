@@ -37,7 +37,7 @@ const fn promise(
 }
 
 /// All promises, ordered by id.
-pub const PROMISES: [Promise; 46] = [
+pub const PROMISES: [Promise; 47] = [
     promise(
         "P1",
         "An acknowledged append is never lost, moved or changed, unless a request erases or trims it",
@@ -318,4 +318,5 @@ pub const PROMISES: [Promise; 46] = [
     promise("P44", "A successful dump has every earlier event once, in order and in whole transactions, and no other dump looks complete", &["dump"], "all", &[Everything]).with_counter("dump: dumps"),
     promise("P45", "An import keeps the order of each stream beside other writers, and succeeds only if all events are stored", &["import"], "all", &[Everything]).with_counter("dump: imports"),
     promise("P46", "A stream id names one stream, which requests without a key find", &["ids"], "all", &[Everything, Disk]).with_counter("find: contested ids"),
+    promise("P47", "A closed tenant stores nothing, and its reads and its erasure reach exactly its events", &["tenants"], "K W", &[Everything]).with_counter("forget: tenants"),
 ];

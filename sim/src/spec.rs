@@ -107,6 +107,9 @@ pub struct Settings {
     /// Whether the run concentrates on one or two roles, which then prefer their rare options.
     #[serde(default)]
     pub is_focused: bool,
+    /// Whether every other partition key is that of a tenant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_tenants: bool,
     /// Additional settings for every server, as dotted keys with TOML values. They override the settings derived from
     /// this struct's other fields.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -414,6 +417,7 @@ impl RunSpec {
             events: 1,
             is_crowded: false,
             has_single_key: self.has_single_key(),
+            has_tenants: self.settings.has_tenants,
         }
     }
 

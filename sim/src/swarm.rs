@@ -97,6 +97,7 @@ impl RunSpec {
         settings.is_focused = choices.is_focused;
         settings.listens_at_first = rng.chance(1, 8);
         settings.is_new_database = Prng::new(seed ^ 0x0075_7067_7261_6465).chance(2, 3);
+        settings.has_tenants = Prng::new(seed ^ 0x0074_656e_616e_7473).chance(1, 3);
         let mut spec = Self {
             seed,
             machine: random_machine(seed, trouble),
@@ -219,6 +220,7 @@ fn random_settings(rng: &mut Prng, trouble: FaultClass) -> Settings {
         has_names: false,
         listens_at_first: false,
         is_new_database: true,
+        has_tenants: false,
         is_focused: false,
         extra: BTreeMap::new(),
         files: BTreeMap::new(),

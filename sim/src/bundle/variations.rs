@@ -300,6 +300,7 @@ fn build_settings(
         has_names: false,
         listens_at_first: false,
         is_new_database: false,
+        has_tenants: false,
         is_focused: false,
         extra: BTreeMap::new(),
         files: BTreeMap::new(),

@@ -36,7 +36,13 @@ pub struct SequenceSpan {
 /// Returns whether `event` matches `selector`: any of its event names, any of its stream prefixes, and all of its tags.
 /// An empty list matches everything.
 pub fn selector_matches(selector: &Selector, event: &SeenEvent) -> bool {
-    let has_prefix = |prefix: &Bytes| event.stream.get(..prefix.len()) == Some(prefix);
+    // No generated id begins with `@` unless it lies in a tenant.
+    let local =
+        event.stream.strip_prefix(b"@").and_then(|it| it.splitn(2, |it| *it == b'/').nth(1));
+    let has_prefix = |prefix: &Bytes| match prefix.strip_prefix(b"@*/") {
+        Some(start) => local.is_some_and(|it| it.starts_with(start)),
+        None => event.stream.starts_with(prefix),
+    };
     (selector.names.is_empty() || selector.names.contains(&event.name))
         && (selector.prefixes.is_empty() || selector.prefixes.iter().any(has_prefix))
         && selector.tags.iter().all(|tag| event.tags.contains(tag))

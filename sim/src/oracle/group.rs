@@ -58,6 +58,8 @@ struct Lease {
     backoff_until_ms: u64,
     /// The id of the event at which that wait has begun.
     failed_id: u128,
+    /// Whether that event is a tenant's, whose wait need not hold up others.
+    has_tenant_failed: bool,
     /// The ids of all events.
     all_ids: Vec<u128>,
     /// When the `READ`, or the last `ACK` that renewed the lease, was sent.
@@ -137,6 +139,10 @@ pub struct GroupModel {
 
 fn stream_of(event: &SeenEvent) -> Stream {
     (event.partition, event.stream.clone())
+}
+
+fn is_of_tenant(event: &SeenEvent) -> bool {
+    event.stream.starts_with(b"@")
 }
 
 impl Batch {

@@ -328,8 +328,8 @@ fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
         (read_le::<8>(chunk, 497) >= event.timestamp_ns).then_some([row % 256, row / 256 % 64])
     });
     let expected = segment.events().map(|(_, event)| {
-        let category_len = event.stream.iter().position(|it| b"-:/{".contains(it)).unwrap_or(0);
-        let category = event.stream.get(..category_len)?;
+        let id = indexed_id(event);
+        let category = id.get(..id.iter().position(|it| b"-:/{".contains(it)).unwrap_or(0))?;
         Some([(3, &*event.name, &names, 256), (4, category, &categories, 64)].map(
             |(kind, value, codes, count)| {
                 let hash = segment.term_hash(kind, 0, value) >> 32;
@@ -341,7 +341,8 @@ fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
     compare_items("rows", found.clone(), expected)?;
 
     for ((_, event), [_, category]) in events.iter().zip(found.flatten()) {
-        let key: [u8; 24] = std::array::from_fn(|at| event.stream.get(at).copied().unwrap_or(0));
+        let key: [u8; 24] =
+            std::array::from_fn(|at| indexed_id(event).get(at).copied().unwrap_or(0));
         let covers = |range: &[u8]| {
             (range.get(..24)..=range.get(24..48)).contains(&Some(key.as_slice()))
                 && (read_le::<8>(range, 48) >> category) & 1 == 1
@@ -352,6 +353,13 @@ fn compare_secondary(file: &PagedFile, segments: &[&Segment]) -> CompareResult {
         }
     }
     Ok(())
+}
+
+/// Returns the stream id of `event`, which under a tenant's key leaves out the tenant.
+fn indexed_id(event: &SeenEvent) -> &[u8] {
+    let is_tenant = event.partition_key.to_be_bytes().starts_with(b"tnnt");
+    let local = event.stream.splitn(2, |it| *it == b'/').nth(1).filter(|_| is_tenant);
+    local.unwrap_or(&event.stream)
 }
 
 fn compare_items<T: PartialEq + std::fmt::Debug>(

@@ -5,7 +5,7 @@
 //! sets retention [`rules`], and searches the [`files`] of all members for erased content. [`post_fault`] checks that
 //! all background work finishes. On separate servers, [`corrupt`] tests retention with corrupt events, and [`full_disk`]
 //! tests it with a full disk. [`grace_period`] gives one node too short a trim grace period. [`differential`] looks for data that
-//! is derived from erased content, such as hashes.
+//! is derived from erased content, such as hashes. [`tenants`] closes and erases whole tenants.
 
 mod client;
 mod corrupt;
@@ -18,6 +18,7 @@ mod operator;
 mod post_fault;
 mod reader;
 mod rules;
+mod tenants;
 mod writer;
 
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,7 @@ pub(super) const BUGS: &[Mutant] = &[
     cluster_bug(1, "redacted_before_sync", "an erasure counts as done before its segment is synced", 40),
     cluster_bug(1, "trimmed_stream_restarts", "the versions of a fully trimmed stream begin again", 40),
     cluster_bug(1, "retention_uses_timestamps", "a retention rule measures age by the clients' timestamps", 40),
+    cluster_bug(1, "erased_tenant_stays_open", "a tenant accepts writes after its erasure", 40),
 ];
 
 /// The number of steps that each client performs while faults are injected.
@@ -79,6 +81,8 @@ pub enum Action {
     ShortenGrace,
     /// Runs one history on two separate servers, with different content in the erased events, and compares their files.
     Twins,
+    /// Closes, opens and erases the tenants of a separate server.
+    Tenants,
 }
 
 pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> {
@@ -127,6 +131,12 @@ pub(super) fn generate(rng: &mut Prng, spec: &mut RunSpec) -> Vec<Script<Step>> 
             let place = script.partition_point(|it| it.at_ms <= at_ms);
             script.insert(place, TimedStep { at_ms, step: Step { action, seed: rng.next_u64() } });
         }
+    }
+    if spec.settings.has_tenants {
+        script.insert(
+            0,
+            TimedStep { at_ms: 0, step: Step { action: Action::Tenants, seed: !spec.seed } },
+        );
     }
     if spec.settings.nodes > 2 && super::draw_rare(rng, spec, 3) {
         isolate_during_removals(rng, spec, &script);
@@ -207,7 +217,13 @@ pub(super) async fn run(env: &ActorEnv, script: &[TimedStep<Step>]) -> CheckResu
     let work = async {
         use Action::{Compact, Erase, Mistake, Retain, Trim, Undo};
         let removals = [Erase, Trim, Compact, Undo, Retain, Mistake];
-        let others = [Action::Corrupt, Action::ShortenGrace, Action::FullDisk, Action::Twins];
+        let others = [
+            Action::Corrupt,
+            Action::ShortenGrace,
+            Action::FullDisk,
+            Action::Twins,
+            Action::Tenants,
+        ];
         let clients = [&[Action::Write, Action::Fill][..], &[Action::Read], &removals, &others];
         futures_util::future::try_join_all(clients.map(&during_faults)).await?;
         let last = script.iter().filter(|it| it.at_ms >= faults_ms).map(|it| &it.step);
@@ -227,6 +243,7 @@ impl Client<'_> {
         match step.action {
             Action::Corrupt => return Box::pin(corrupt::check(&self.env.host, step.seed)).await,
             Action::FullDisk => return Box::pin(full_disk::check(&self.env.host, step.seed)).await,
+            Action::Tenants => return tenants::check(self.env, step.seed),
             Action::Twins => return differential::check(self.env, step.seed),
             _ => {}
         }

@@ -58,6 +58,15 @@ pub(super) fn load_config(settings: &str) -> CheckResult<Config> {
     loaded.and_then(|it| config::check(it, &machine)).map_err(scratch_violation)
 }
 
+/// Boots `host`, and starts a server with these settings on it.
+pub(super) async fn start(host: &SimHost, settings: &str) -> CheckResult<(Server, Client)> {
+    let (io, config) = (host.boot(), load_config(settings)?);
+    let server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
+    let mut client = Client::connect(&io).await?;
+    client.request("HELLO 3").await?;
+    Ok((server, client))
+}
+
 /// A connection to a scratch server. Any connection error is a violation.
 pub(super) struct Client(RespConnection<Box<dyn Stream>>);
 

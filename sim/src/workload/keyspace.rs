@@ -1,10 +1,10 @@
 //! Generates the partition keys, streams and transactions of a run.
 
 use sierradb_io::Prng;
-use sierradb_protocol::PartitionId;
 use sierradb_protocol::id::{
     default_partition_key, uuid_to_partition_hash, uuid_v7_with_partition_hash_from,
 };
+use sierradb_protocol::{KeyRule, PartitionId};
 use uuid::Uuid;
 
 use super::payload::payload;
@@ -51,6 +51,8 @@ pub struct KeyspaceSize {
     pub is_crowded: bool,
     /// Whether the database has the key rule `single`.
     pub has_single_key: bool,
+    /// Whether the keys with odd numbers are those of the tenants `t1`, `t3` and so on.
+    pub has_tenants: bool,
 }
 
 /// The separator in the name of a single-event stream: `<first stream of the key>/only-<tag>`.
@@ -245,8 +247,22 @@ fn random_version_check(rng: &mut Prng, next: u64) -> VersionCheck {
     }
 }
 
+/// Returns the default key of a stream under the key rule `whole-name`.
+pub fn default_key(stream: &[u8]) -> Uuid {
+    KeyRule::WholeName.key_of(stream)
+}
+
 fn generate_key(rng: &mut Prng, size: &KeyspaceSize, number: u32) -> KeyStreams {
     let count = rng.between(1, u64::from(size.streams));
+    if size.has_tenants && !size.has_single_key && number % 2 == 1 {
+        let streams = (0..count).map(|nth| format!("@t{number}/k{number}-s{nth}")).collect();
+        let key = default_key(format!("@t{number}/").as_bytes());
+        return KeyStreams {
+            key,
+            partition: PartitionId::of_key(key, size.partitions).get(),
+            streams,
+        };
+    }
     let mut streams: Vec<String> = (0..count).map(|nth| format!("k{number}-s{nth}")).collect();
     let key = if size.has_single_key {
         default_partition_key(b"")

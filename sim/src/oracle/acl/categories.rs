@@ -54,8 +54,7 @@ const SUBSCRIPTIONS: &str = "eack epsub esub eunsub";
 const CHANNELS: &str = "psubscribe punsubscribe subscribe unsubscribe";
 
 /// These commands are in `@admin` with all their subcommands except `HELP`.
-const ADMIN_FAMILIES: &str =
-    "config ebackup ecluster eerase eerasure eretain estreamid etrim latency memory module slowlog";
+const ADMIN_FAMILIES: &str = "config ebackup ecluster eerase eerasure eretain estreamid etenant etrim latency memory module slowlog";
 
 const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|load acl|log acl|save acl|setuser acl|share \
                      acl|users client|kill client|list client|no-evict egroup|resume egroup|seek egroup|skip egroup|update";
@@ -94,7 +93,7 @@ pub fn contains(category: &str, name: &str) -> bool {
                 || is_in(WRITES)
                 || is_in(SUBSCRIPTIONS)
                 || (command == "egroup" && !is_in(ADMIN))
-                || is_in("eerasure|help eretain|help estreamid|help")
+                || is_in("eerasure|help eretain|help estreamid|help etenant|help")
         }
         "blocking" => is_in("egroup|read egroup|wait eread"),
         _ => false,
@@ -105,6 +104,7 @@ pub fn contains(category: &str, name: &str) -> bool {
 pub(super) fn grants(category: &str, name: &str) -> bool {
     let is_new = (name.starts_with("eerasure")
         || name.starts_with("estreamid")
+        || name.starts_with("etenant")
         || name == "ewritten"
         || is_new_subcommand(name))
         && !is_listed("all admin", category);

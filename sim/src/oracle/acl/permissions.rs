@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use sierradb_protocol::command::{
-    Acl, Command, EErase, EGroup, EStreamId, Entry, EraseTarget, Memory, Pattern, ReadSources,
-    StreamSource, Topic,
+    Acl, Command, EErase, EGroup, EStreamId, ETenant, Entry, EraseTarget, Memory, Pattern,
+    ReadSources, StreamSource, Topic,
 };
 use sierradb_protocol::{Condition, Filter, Quoted, Selector, StreamId};
 
@@ -106,11 +106,20 @@ fn stream_permissions(command: &Command) -> Vec<Permission> {
             vec![append(id)]
         }
         Command::EStreamId(EStreamId::Choose(id, _)) => vec![append(id)],
+        Command::ETenant(ETenant::List { .. }) => vec![Permission::Prefix(b"@".into())],
+        Command::ETenant(ETenant::Info(it)) => vec![Permission::Prefix(format!("@{it}/").into())],
+        Command::ETenant(ETenant::Close(it) | ETenant::Open(it) | ETenant::Erase(it, _)) => {
+            vec![Permission::Rule(format!("@{it}/").into())]
+        }
         Command::ETrim(it) => vec![append(&it.stream_id)],
         Command::ERetain(it) => Vec::from_iter(it.prefix().map(|it| Permission::Rule(it.into()))),
         Command::EWrite(it) => {
             let appends = it.events.iter().map(|it| append(&it.event.stream_id));
-            appends.chain(it.conditions.iter().flat_map(condition_permissions)).collect()
+            let copy = it.is_copy.then(|| Permission::Command("estreamid|choose".to_owned()));
+            copy.into_iter()
+                .chain(appends)
+                .chain(it.conditions.iter().flat_map(condition_permissions))
+                .collect()
         }
         Command::EAppend(it) => vec![append(&it.event.stream_id)],
         Command::EMAppend(it) => it.events.iter().map(|event| append(&event.stream_id)).collect(),

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use sierradb_io::Knob;
 use sierradb_protocol::reply::{GroupPartition, ParkedStream};
 
-use super::{Batch, GroupModel, Lease, ParkRequest, Stream, stream_of};
+use super::{Batch, GroupModel, Lease, ParkRequest, Stream, is_of_tenant, stream_of};
+use crate::history::SeenEvent;
 use crate::oracle::disk_log::DiskLog;
 use crate::violation::{CheckResult, require};
 
@@ -26,8 +27,9 @@ impl GroupModel {
         is_indivisible: bool,
     ) -> CheckResult {
         let (lane, number) = batch.key();
-        // A retried stream counts its failures separately from its partition.
-        let first = batch.events.first().filter(|it| !self.may_be_retried(&stream_of(it)));
+        // A retried stream and a tenant count their failures separately from their partition.
+        let is_main = |it: &&SeenEvent| !self.may_be_retried(&stream_of(it)) && !is_of_tenant(it);
+        let first = batch.events.first().filter(is_main);
         let Some(first) = first else { return Ok(()) };
         if let Some(lease) = self.leases.get_mut(&(lane, number)) {
             (lease.tries, lease.ids) = (tries, batch.events.iter().map(|it| it.id).collect());

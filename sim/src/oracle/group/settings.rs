@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sierradb_protocol::command::{GroupCreate, GroupStart, GroupUpdate};
 
-use super::{Batch, GroupModel, SLACK_MS};
+use super::{Batch, GroupModel, SLACK_MS, is_of_tenant};
 use crate::history::SeenEvent;
 use crate::oracle::disk_log::DiskLog;
 use crate::violation::{CheckResult, require};
@@ -89,14 +89,15 @@ impl GroupModel {
         let has_tries_left = !lease.ids.is_empty() && Some(lease.tries) < self.max_tries;
         if !self.has_tries || has_tries_left {
             lease.backoff_until_ms = until_ms;
-            lease.failed_id =
-                batch.events.iter().find(|it| it.sequence >= next).map_or(0, |it| it.id);
+            let failed = batch.events.iter().find(|it| it.sequence >= next);
+            lease.failed_id = failed.map_or(0, |it| it.id);
+            lease.has_tenant_failed = failed.is_some_and(is_of_tenant);
         }
         self.check_backoffs(batch)
     }
 
     /// Checks that no leader has ended the wait of a `FAIL` early in the lane of `batch`. Its successor may. The
-    /// main track and each retried stream wait separately.
+    /// main track, each retried stream and each tenant wait separately.
     pub(super) fn check_backoffs(&self, batch: &Batch) -> CheckResult {
         let leases = self.leases.range((batch.lane(), 0)..=(batch.lane(), u64::MAX));
         let waits = leases
@@ -106,8 +107,8 @@ impl GroupModel {
             leases.clone().filter(move |new| new.0 > old.0).map(move |new| (old, new))
         });
         pairs.try_for_each(|((old_key, old), (new_key, new))| {
-            let is_same_track =
-                new.all_ids.contains(&old.failed_id) || !(old.ids.is_empty() || new.ids.is_empty());
+            let is_same_track = new.all_ids.contains(&old.failed_id)
+                || !(old.ids.is_empty() || new.ids.is_empty() || old.has_tenant_failed);
             let is_early = is_same_track
                 && old_key.1 >> 32 == new_key.1 >> 32
                 && new.received_ms + SLACK_MS < old.backoff_until_ms;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{AppendEvent, Command, EWrite};
-use sierradb_protocol::id::{default_partition_key, uuid_to_partition_hash};
+use sierradb_protocol::id::uuid_to_partition_hash;
 use sierradb_protocol::{
     Condition, CurrentVersion, ErrorCode, ExpectedVersion, FirstEvent, PartitionId, Quoted,
     Refusal, StreamId, Value,
@@ -21,6 +21,7 @@ use crate::history::{AppendAck, AppendFailure, SeenEvent, Submission, SubmittedE
 use crate::oracle::conditions::{self, ConditionalWrite};
 use crate::violation::{CheckResult, Violation};
 use crate::workload::checks::{AppendAttempt, Oracle};
+use crate::workload::keyspace::default_key;
 
 /// The default of `append.max_transaction_bytes`, if the segments are large enough.
 const TRANSACTION_BYTES: u64 = 16 << 20;
@@ -40,7 +41,7 @@ pub(super) struct Append {
 pub(super) fn events_of(command: &Command) -> Option<(Uuid, &[AppendEvent])> {
     match command {
         Command::EAppend(it) => {
-            let default = || default_partition_key(it.event.stream_id.as_bytes());
+            let default = || default_key(it.event.stream_id.as_bytes());
             Some((it.partition_key.unwrap_or_else(default), std::slice::from_ref(&it.event)))
         }
         Command::EMAppend(it) => Some((it.partition_key, &it.events)),
@@ -108,10 +109,10 @@ pub(super) fn key_of(write: &EWrite) -> Result<Uuid, Refusal> {
         write.events.iter().map(|it| &it.event.stream_id).chain(checked_streams(&write.conditions));
     let first = streams.next().map_or(&[][..], StreamId::as_bytes);
     let searches = write.conditions.iter().any(|it| matches!(it, Condition::Absent { .. }));
-    match (&write.key, streams.find(|it| it.as_bytes() != first)) {
+    match (&write.key, streams.find(|it| default_key(it.as_bytes()) != default_key(first))) {
         (Some(key), _) => Ok(key.uuid()),
-        (None, None) if searches => Err(Refusal::CheckWithoutKey),
-        (None, None) => Ok(default_partition_key(first)),
+        (None, None) if searches && !first.starts_with(b"@") => Err(Refusal::CheckWithoutKey),
+        (None, None) => Ok(default_key(first)),
         (None, Some(second)) => Err(Refusal::DifferentKeys {
             first: Quoted::new(first),
             second: Quoted::new(second.as_bytes()),
@@ -177,7 +178,7 @@ impl Client<'_> {
     pub(super) fn is_safe_append(&self, key: Uuid, events: &[AppendEvent]) -> bool {
         events.iter().all(|event| {
             let id = &event.stream_id;
-            let default = default_partition_key(id.as_bytes());
+            let default = default_key(id.as_bytes());
             let own_key = id.as_str().starts_with(&self.args.own_prefix()).then_some(default);
             let stream = (Source::stream(self.world, id, None).partition, id.as_str().to_owned());
             own_key.or_else(|| self.world.keyspace.key_of(&stream)) == Some(key)

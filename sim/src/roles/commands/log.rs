@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sierradb_protocol::command::{FollowFrom, StreamSource};
-use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::POSITION_MAX;
 use sierradb_protocol::{NoSuchPartition, PartitionId, PartitionSelector, PartitionSet, StreamId};
 use uuid::Uuid;
@@ -15,6 +14,7 @@ use crate::oracle::disk_log::DiskLog;
 use crate::oracle::removals::RemovalCounts;
 use crate::oracle::trimmed::ReadChecker;
 use crate::workload::checks::Oracle;
+use crate::workload::keyspace::default_key;
 
 pub(super) const NS_PER_MS: u64 = 1_000_000;
 
@@ -75,7 +75,7 @@ impl Source {
 
     pub(super) fn stream(world: &Oracle, id: &StreamId, key: Option<Uuid>) -> Self {
         let key = key.or_else(|| world.keyspace.key_of_id(id.as_str()));
-        let key = key.unwrap_or_else(|| default_partition_key(id.as_bytes()));
+        let key = key.unwrap_or_else(|| default_key(id.as_bytes()));
         let partition = PartitionId::of_key(key, world.partitions).get();
         Self { partition, stream: Some(id.to_bytes()) }
     }

@@ -1,9 +1,9 @@
-//! Checks replies to randomly generated `EERASE`, `EERASURE`, `ETRIM`, `ERETAIN` and `ESTREAMID` requests. These requests name only
-//! nonexistent events and streams, so they must remove nothing and enable no feature. The `forget` role tests actual
+//! Checks replies to randomly generated `EERASE`, `EERASURE`, `ETRIM`, `ERETAIN`, `ESTREAMID` and `ETENANT` requests.
+//! They name only nonexistent events, streams and tenants, so they must remove nothing and enable no feature. The `forget` role tests actual
 //! removals.
 
-use sierradb_protocol::command::{Command, EErasure, ERetain, EStreamId};
-use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage};
+use sierradb_protocol::command::{Command, EErasure, ERetain, EStreamId, ETenant};
+use sierradb_protocol::reply::{ErasurePage, ListedRule, TagPage, TenantInfo};
 use sierradb_protocol::{ErrorCode, Value};
 
 use super::client::{Client, PendingRequest};
@@ -21,7 +21,8 @@ impl Client<'_> {
             (
                 Command::ERetain(ERetain::Help)
                 | Command::EErasure(EErasure::Help)
-                | Command::EStreamId(EStreamId::Help),
+                | Command::EStreamId(EStreamId::Help)
+                | Command::ETenant(ETenant::Help),
                 _,
             ) => {
                 return self.check_unmodelled(pending, reply);
@@ -64,6 +65,19 @@ impl Client<'_> {
                     disk_log.stream_ids.holders(id.as_bytes()).count() > 1
                 };
                 reply.parse_field("ids", Value::items)?.iter().all(is_double)
+            }
+            (Command::ETenant(ETenant::List { .. }), value) => {
+                self.world.read_disks()?;
+                let disk_log = self.world.disk_log.borrow();
+                let is_stored = |it: &TenantInfo| {
+                    let prefix = format!("@{}/", it.name);
+                    let own = disk_log
+                        .events()
+                        .values()
+                        .filter(|it| it.stream.starts_with(prefix.as_bytes()));
+                    (1..=own.count() as u64).contains(&it.events) && !it.is_closed
+                };
+                TenantInfo::read_all(value).is_ok_and(|it| it.iter().all(is_stored))
             }
             (Command::EErasure(EErasure::Find { .. }), value) => {
                 TagPage::read(value).is_ok_and(|it| it.events.is_empty())

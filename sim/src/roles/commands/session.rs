@@ -321,6 +321,7 @@ impl Client<'_> {
             | Command::EErasure(_)
             | Command::ETrim(_)
             | Command::ERetain(_)
+            | Command::ETenant(_)
             | Command::EStreamId(_) => self.check_removal(pending, command, reply),
             Command::EBackup(EBackup::Done { database, .. }) => {
                 self.check_backup_report(*database, reply)

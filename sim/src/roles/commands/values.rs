@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use sierradb_io::Prng;
 use sierradb_protocol::command::{Argument, ArgumentKind};
-use sierradb_protocol::id::default_partition_key;
 use sierradb_protocol::limits::TIMESTAMP_MAX_MS;
 use sierradb_protocol::{Cursor, PartitionId, Position};
 use uuid::Uuid;
@@ -14,7 +13,7 @@ use super::{pick, to_usize};
 use crate::history::SeenEvent;
 use crate::roles::ActorEnv;
 use crate::roles::command_table::{ArgSource, CommandEntry};
-use crate::workload::keyspace::SHARED_STREAM;
+use crate::workload::keyspace::{SHARED_STREAM, default_key};
 use crate::workload::payload::payload;
 
 /// Once the database has more events than this, generated requests avoid reading the whole log.
@@ -87,7 +86,7 @@ impl<'a> ArgGenerator<'a> {
         if STREAM_KEY_COMMANDS.contains(&entry.command.name)
             && let Some(at) = request.iter().position(|it| it == "KEY")
             && let Some([option, name]) = request.get_mut(at..at + 2)
-            && default_partition_key(name) != self.key
+            && default_key(name) != self.key
         {
             (*option, *name) = ("PARTITION_KEY".into(), self.key.to_string().into());
         }
@@ -104,7 +103,7 @@ impl<'a> ArgGenerator<'a> {
         let places = &self.env.ctx.world.keyspace;
         if rng.chance(1, 3) {
             let name = format!("{}{}", self.own_prefix(), rng.below(4));
-            (self.key, self.streams) = (default_partition_key(name.as_bytes()), vec![name]);
+            (self.key, self.streams) = (default_key(name.as_bytes()), vec![name]);
         } else {
             let number = u32::try_from(rng.below(16)).unwrap_or(0);
             let home = places.key_at(number);
@@ -276,7 +275,7 @@ impl<'a> ArgGenerator<'a> {
     }
 
     fn needs_key(&self) -> bool {
-        default_partition_key(self.stream.as_bytes()) != self.key
+        default_key(self.stream.as_bytes()) != self.key
     }
 
     fn random_number(&self, rng: &mut Prng, name: &str) -> u64 {
@@ -310,6 +309,7 @@ impl<'a> ArgGenerator<'a> {
             matches!(entry.command.name, "EERASE" | "EERASURE" | "ESTREAMID" | "ETRIM" | "ERETAIN");
         Some(match name {
             "stream_id" | "prefix" | "tag" if is_removal => format!("{}/none", self.stream),
+            "tenant" => "none".to_owned(),
             "cursor" if is_removal => pick(rng, &["0", "0-3"]).to_owned(),
             "event_id" if is_removal => self.new_event_id(rng).to_string(),
             "name"
@@ -342,7 +342,10 @@ impl<'a> ArgGenerator<'a> {
             }
             "name" => self.streams.first()?.clone(),
             "tag" => pick(rng, &["a", "course:1", "größe 9", "x\r\n"]).to_owned(),
-            "text" => pick(rng, &["k", "k0-", "k1-s0", "app", "cart-", "none"]).to_owned(),
+            "text" => {
+                pick(rng, &["k", "k0-", "k1-s0", "app", "cart-", "none", "@", "@t1/", "@t1/k1-s0"])
+                    .to_owned()
+            }
             "metadata" => self.unique_string(),
             "partition" => self.next_partition(rng),
             "partitions" => self.random_partitions(rng),

@@ -12,13 +12,15 @@ use crate::oracle::group::GroupModel;
 use crate::roles::{ActorEnv, draw_rare, split_args};
 
 /// Filter arguments for `EGROUP CREATE`. They match events written by the ordinary clients and the `find` role.
-const FILTERS: [&str; 7] = [
+const FILTERS: [&str; 9] = [
     "",
     "",
     " NOPAYLOAD",
     " PREFIX k0- PREFIX k1-",
     " NAME Event0 SINCE 1",
     " PREFIX k0- OR NAME Event1",
+    " PREFIX k0- PREFIX @t1/",
+    " PREFIX @t3/k OR PREFIX @t NAME Event0",
     " TAG a OR PREFIX k NAME Event0",
 ];
 

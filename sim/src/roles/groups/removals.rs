@@ -1,25 +1,25 @@
 //! Runs two groups beside a retention rule, trims, erasures and restarts, on a separate server.
 //!
 //! The rule expires events at once, so only the groups keep them: while they are unread, leased, failed, parked, being
-//! retried or paused. Each group must still get every event that `ETRIM` has not removed, in the order of its stream.
+//! retried, paused or on the track of their tenant. Each group must still get every event that `ETRIM` has not removed, in the order of its stream.
 
 use std::collections::BTreeSet;
 
 use sierradb_io::Prng;
 use sierradb_io::sim::{SimConfig, SimHost};
 use sierradb_protocol::Value;
-use sierradb_server::Server;
 
 use crate::disks::DIR;
 use crate::roles::reply::{field, items, number, text};
-use crate::roles::scratch::{
-    Client, POLL_MS, TIMEOUT_MS, load_config, run_isolated, scratch_violation,
-};
+use crate::roles::scratch::{Client, POLL_MS, TIMEOUT_MS, run_isolated, scratch_violation, start};
 use crate::roles::{ActorEnv, pick};
 use crate::violation::{CheckResult, require};
 use crate::workload::context::sleep_ms;
 
 const STEPS: u32 = 100;
+const STREAMS: [&str; 6] = ["job-0", "job-1", "@a/job-0", "@a/job-1", "@a/job-2", "@b/job-0"];
+const FILTERS: [&str; 4] =
+    ["", " PREFIX j PREFIX @", " PREFIX job- PREFIX @*/job-", " PREFIX x OR NAME E"];
 const OPTIONS: [&str; 6] =
     ["", " TRIES 1", " LANES 2", " LANES 3 TRIES 2", " TRIES 1 REVISIT 1000", " DELAY 200"];
 
@@ -36,14 +36,6 @@ pub(super) fn check(env: &ActorEnv, seed: u64) -> CheckResult {
     run_isolated(seed, config, |host| Box::pin(run(host, seed))).map_err(scratch_violation)?
 }
 
-async fn start(host: &SimHost, settings: &str) -> CheckResult<(Server, Client)> {
-    let (io, config) = (host.boot(), load_config(settings)?);
-    let server = Server::start(io.clone(), config).await.map_err(scratch_violation)?;
-    let mut client = Client::connect(&io).await?;
-    client.request("HELLO 3").await?;
-    Ok((server, client))
-}
-
 async fn run(host: SimHost, seed: u64) -> CheckResult {
     let mut rng = Prng::new(!seed);
     let (buckets, partitions) = pick(&mut rng, &[(1, 1), (1, 2), (2, 4)]);
@@ -54,13 +46,15 @@ async fn run(host: SimHost, seed: u64) -> CheckResult {
     host.make_dir(DIR);
     let (mut server, mut client) = start(&host, &settings).await?;
     for group in 0..2 {
-        let filter = pick(&mut rng, &["", " PREFIX j", " PREFIX job-", " PREFIX x OR NAME E"]);
+        let filter = pick(&mut rng, &FILTERS);
         let options = pick(&mut rng, &OPTIONS);
         let create = format!("EGROUP CREATE g{group} FROM 0 LEASE 400{options}{filter}");
         client.request_ok(&create).await?;
     }
     let limit = pick(&mut rng, &["AGE 1", "COUNT 1", "BYTES 1"]);
-    client.request_ok(&format!("ERETAIN SET job {limit}")).await?;
+    for prefix in ["job", pick(&mut rng, &["@*/job", "@a/", "@"])] {
+        client.request_ok(&format!("ERETAIN SET {prefix} {limit}")).await?;
+    }
     let mut history = History { client, rng, owed: BTreeSet::new() };
     for _ in 0..STEPS {
         history.step().await?;
@@ -83,7 +77,7 @@ async fn run(host: SimHost, seed: u64) -> CheckResult {
 
 impl History {
     async fn step(&mut self) -> CheckResult {
-        let (group, stream) = (self.rng.below(2), format!("job-{}", self.rng.below(4)));
+        let (group, stream) = (self.rng.below(2), pick(&mut self.rng, &STREAMS).to_owned());
         let line = match self.rng.below(24) {
             0..5 => {
                 let reply = self.client.request(&format!("EAPPEND {stream} E PAYLOAD xx")).await?;
@@ -108,7 +102,8 @@ impl History {
                 format!("ETRIM {stream} BEFORE {end} FORCE")
             }
             _ => {
-                let verbs = ["ACK", "ACK", "ACK", "ACK", "PARK", "PARK", "FAIL", "RELEASE", ""];
+                let verbs =
+                    ["ACK", "ACK", "ACK", "ACK", "PARK", "PARK", "FAIL", "FAIL", "RELEASE", ""];
                 let verb = pick(&mut self.rng, &verbs);
                 return self.process(group, verb).await.map(drop);
             }
