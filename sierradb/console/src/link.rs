@@ -7,6 +7,8 @@ use std::str::FromStr;
 
 use maud::{Output, ToHtml};
 use sierradb_protocol::id::default_partition_key;
+use sierradb_protocol::prefix::ANY_TENANT;
+use sierradb_protocol::tenant::tenant_of;
 use uuid::Uuid;
 
 use crate::error::{PageError, Result};
@@ -58,10 +60,24 @@ impl Link {
         link
     }
 
-    /// If the parameter `prefix` ends with `*`, returns the link that it stands for. A prefix needs no wildcard.
-    pub(crate) fn without_final_wildcard(&self) -> Option<Self> {
-        let prefix = self.get("prefix").filter(|it| it.ends_with('*'))?;
-        Some(self.with("prefix", prefix.trim_end_matches('*')))
+    /// Returns the link that a submitted filter stands for, if it differs. The tenant becomes part of the prefix, which
+    /// needs no final wildcard.
+    pub(crate) fn with_plain_prefix(&self) -> Option<Self> {
+        let (tenant, prefix) = (self.get("tenant"), self.get("prefix").unwrap_or_default());
+        let start =
+            tenant.map(|it| format!("@{}/", it.trim_matches(['@', '/', ' ']))).unwrap_or_default();
+        let link = self.without(&["tenant"]).with("prefix", start + prefix.trim_end_matches('*'));
+        (tenant.is_some() || prefix.ends_with('*')).then_some(link)
+    }
+
+    /// The inverse of [`Self::with_plain_prefix`], which has the values of a filter's form.
+    pub(crate) fn with_tenant(&self) -> Self {
+        let prefix = self.get("prefix").unwrap_or_default();
+        let has_tenant = prefix.starts_with(ANY_TENANT) || tenant_of(prefix.as_bytes()).is_some();
+        match prefix.strip_prefix('@').and_then(|it| it.split_once('/')).filter(|_| has_tenant) {
+            Some((tenant, rest)) => self.with("tenant", tenant).with("prefix", rest),
+            None => self.clone(),
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {

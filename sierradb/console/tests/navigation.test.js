@@ -116,3 +116,16 @@ test("a prefix that ends with * lists the streams that begin with it", async (t)
     assert.deepEqual(await page.locator("td a[href^='./stream?']").allTextContents(), ["order-1"]);
   }
 });
+
+test("the lists can be filtered by tenant", async (t) => {
+  const server = await startServer(t);
+  for (const stream of ["@acme/order-1", "@acme/user-1", "@beta/order-1", "order-1"]) await server.send("EAPPEND", stream, "E");
+  for (const path of ["events", "streams"]) {
+    for (const [tenant, streams] of [["acme", ["@acme/order-1"]], ["*", ["@acme/order-1", "@beta/order-1"]]]) {
+      const page = await open(t, browser, `${server.url}${path}?tenant=${tenant}&prefix=order-`);
+      assert.deepEqual((await page.locator("td a[href^='./stream?']").allTextContents()).sort(), streams);
+      assert.equal(await page.getByLabel("Tenant").inputValue(), tenant);
+      assert.equal(await page.locator(".wildcard").count(), 0);
+    }
+  }
+});

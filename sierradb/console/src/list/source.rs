@@ -58,8 +58,9 @@ impl ListSource {
         if link.get("view") != Some("story") {
             return Self::for_stream(server, link);
         }
-        let key: Uuid =
-            link.parse_param("key")?.unwrap_or_else(|| default_partition_key(stream.as_bytes()));
+        let key: Uuid = link
+            .parse_param("key")?
+            .unwrap_or_else(|| KeyRule::WholeName.key_of(stream.as_bytes()));
         // Prefer the partition key's name: the server can look up a name in an index, but must scan the partition for a
         // UUID.
         let name = KeyRule::Braces.text(stream.as_bytes());

@@ -11,7 +11,7 @@ use crate::view::format::time;
 use crate::view::layout::error_notice;
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
-    if let Some(link) = visit.link.without_final_wildcard() {
+    if let Some(link) = visit.link.with_plain_prefix() {
         return Ok(Content::Redirect(link));
     }
     let (server, link) = (visit.server().await?, &visit.link);
@@ -26,7 +26,8 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
         }
         form.fields #filters action="./events" {
             (input("Event name", "name", link, "any"))
-            (input("Stream prefix", "prefix", link, "any"))
+            (input("Tenant", "tenant", &link.with_tenant(), "any"))
+            (input("Stream prefix", "prefix", &link.with_tenant(), "any"))
             (input("Tag", "tag", link, "any"))
             (input("Since (UTC)", "since", link, "YYYY-MM-DD hh:mm"))
             button { "Filter" }

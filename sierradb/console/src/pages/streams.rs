@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use maud::html;
+use sierradb_protocol::Tenant;
+use sierradb_protocol::prefix::ANY_TENANT;
 use sierradb_protocol::reply::StreamPage;
 use tokio::time::Instant;
 
@@ -22,7 +24,7 @@ use crate::view::format::{count, time, user_text};
 const ERASURE_PREFIX: &str = "sierradb.erased.";
 
 pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
-    if let Some(link) = visit.link.without_final_wildcard() {
+    if let Some(link) = visit.link.with_plain_prefix() {
         return Ok(Content::Redirect(link));
     }
     let server = visit.server().await?;
@@ -50,7 +52,9 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             let newest =
                 scan(&source, &start..&ends, Direction::Older, CATEGORY_SAMPLE, &progress).await?;
             let ids = newest.rows.iter().map(|row| row.stream.as_str());
-            ids.chain(links.iter().filter_map(|it| it.get("stream"))).filter_map(category).collect()
+            ids.chain(links.iter().filter_map(|it| it.get("stream")))
+                .filter_map(|it| category(it, prefix))
+                .collect()
         }
     };
     let has_trims = infos.iter().flatten().flatten().any(|info| info.first_version > 0);
@@ -64,7 +68,8 @@ pub(super) async fn show(visit: &mut PageRequest) -> Result<Content> {
             }
         }
         form.fields action="./streams" {
-            (input("Prefix", "prefix", &link, "any"))
+            (input("Tenant", "tenant", &link.with_tenant(), "any"))
+            (input("Prefix", "prefix", &link.with_tenant(), "any"))
             button { "List" }
             @if !categories.is_empty() { div.categories {
                 span.muted { @if server.prefixes.is_some() { "Your prefixes" } @else { "Categories of recent events" } }
@@ -145,8 +150,15 @@ async fn fetch_streams(
 }
 
 /// Returns the category of a stream: its id up to and including the first separator. The server has an index for such
-/// prefixes.
-fn category(stream: &str) -> Option<String> {
+/// prefixes. That of a tenant's stream applies to the tenant of the listed `prefix`, or else to all tenants.
+fn category(stream: &str, prefix: &str) -> Option<String> {
+    if let Some(own) = Tenant::of(stream.as_bytes()) {
+        let name = category(stream.strip_prefix(&own.prefix())?, "").unwrap_or_default();
+        return match Tenant::of(prefix.as_bytes()) {
+            Some(listed) => (listed == own).then(|| own.prefix() + &name),
+            None => Some(format!("{ANY_TENANT}{name}")),
+        };
+    }
     // The ids of erasure streams end with a UUID. Splitting at its first hyphen would give each stream its own
     // category.
     if stream.starts_with(ERASURE_PREFIX) {

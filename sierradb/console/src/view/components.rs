@@ -1,6 +1,7 @@
 //! Small HTML components that several pages share.
 
 use maud::{Html, ToHtml, html};
+use sierradb_protocol::prefix::ANY_TENANT;
 use sierradb_protocol::{Syntax, quote_word};
 
 use super::format::{count, user_text, user_texts};
@@ -47,7 +48,9 @@ pub(crate) fn scope_notice(server: &ServerConnection) -> Html {
 
 /// If `value` contains `*` or `?`, renders a warning that it is matched literally. `kind` is "prefix", "name" or "tag".
 pub(crate) fn wildcard_hint(kind: &str, value: &str) -> Html {
-    let found = value.char_indices().find(|(_, letter)| matches!(letter, '*' | '?'));
+    let skipped =
+        if kind == "prefix" && value.starts_with(ANY_TENANT) { ANY_TENANT.len() } else { 0 };
+    let found = value.char_indices().skip(skipped).find(|(_, letter)| matches!(letter, '*' | '?'));
     html! { @if let Some((at, wildcard)) = found {
         p.notice.warn.wildcard { span {
             "The " (kind) " “" (user_text(value)) "” is matched literally, because " (wildcard) " is not a wildcard."
