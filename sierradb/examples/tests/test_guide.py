@@ -92,23 +92,20 @@ class GuideTest(TestCase):
     def test_a_bank_prints_its_statements_and_another_language_repeats_nothing(self) -> None:
         banks = programs("bank")
         for index, bank in enumerate(banks):
-            with self.subTest(bank), Server(key_rule="single") as server:
+            with self.subTest(bank), Server() as server:
                 self.assertEqual(output_of(*bank, server.address), STATEMENTS)
                 self.assertEqual(output_of(*banks[index - 1], server.address), "")
 
-    def test_a_transfer_under_the_default_key_rule_says_which_rule_to_choose(self) -> None:
-        for bank in programs("bank"):
-            with self.subTest(bank), Server() as server:
-                command = [*bank, server.address]
-                result = subprocess.run(command, capture_output=True, check=False, timeout=120)
-                self.assertIn(b"any streams. Choose single if one write must span", result.stderr)
+    def test_each_tenant_gets_its_own_invoice_and_one_is_erased(self) -> None:
+        printed = output_of(sys.executable, ROOT / "packages/python/examples/tenants.py")
+        self.assertEqual(printed, "@acme/invoice-1 Issued\n@acme/invoice-1 Sent\n[True, True]\n")
 
     def test_the_readme_prints_the_same_balance_in_every_run(self) -> None:
         [program] = blocks("../README.md", "python")
         with Server() as server:
             program = program.replace("127.0.0.1:9090", server.address)
             for _ in range(2):
-                self.assertEqual(output_of(sys.executable, "-c", program), "70\n")
+                self.assertEqual(output_of(sys.executable, "-c", program), "70 30\n")
 
     def test_the_commands_of_a_worker_print_what_the_reference_shows(self) -> None:
         examples = "".join(blocks("docs/reference/libraries.md", "console")).split("$ ")[1:]

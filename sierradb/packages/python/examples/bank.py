@@ -1,6 +1,6 @@
 """Transfers money between two accounts, and prints their statements. A second run changes nothing.
 
-The arguments are the addresses of a database with the key rule `single`.
+The arguments are the addresses of a database.
 """
 
 import sys
@@ -24,7 +24,7 @@ def evolve(balance: int, event: Deposited | Withdrawn) -> int:
 
 
 account = sierradb.Model(lambda: 0, evolve, snapshot="balance-1")
-store = sierradb.connect(sys.argv[1:], events=[Deposited, Withdrawn])
+store = sierradb.connect(sys.argv[1:], events=[Deposited, Withdrawn]).tenant("bank")
 
 
 def transfer(request: str, source: str, target: str, amount: int) -> sierradb.Receipt:
@@ -39,5 +39,5 @@ def transfer(request: str, source: str, target: str, amount: int) -> sierradb.Re
 
 store.append("account-ada", Deposited(100), id="open")
 statements = store.group("statements", prefix="account-")
-with statements.start(lambda event: print(event.stream, event.data.amount)):
+with statements.start(lambda event: print(event.local_stream, event.data.amount)):
     statements.wait(transfer("transfer-1", "account-ada", "account-bob", 30))

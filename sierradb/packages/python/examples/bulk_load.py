@@ -1,6 +1,6 @@
 """Imports customers in batches. A second run stores nothing, so an interrupted one can be repeated.
 
-The arguments are the addresses of a database with the key rule `single`.
+The arguments are the addresses of a database.
 """
 
 import sys
@@ -17,7 +17,7 @@ class CustomerImported:
 
 
 customers = [CustomerImported(number, f"customer {number}") for number in range(2200)]
-store = sierradb.connect(sys.argv[1:], events=[CustomerImported])
+store = sierradb.connect(sys.argv[1:], events=[CustomerImported]).tenant("shop")
 
 
 def append_all(batch: list[CustomerImported], tx: sierradb.Transaction) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import sierradb
 from sierradb.testing import Server
 
-server = Server(key_rule="single")
+server = Server()
 addresses = [server.address]
 
 
@@ -74,7 +74,7 @@ def enrol(course: int, student: int) -> None:
             raise ValueError("the course is full")
         tx.append(f"student-{student}", sierradb.NewEvent(Enrolled(student), tags=tag))
 
-    store.keyed("school").transact(decide)
+    store.tenant("school").transact(decide)
 
 
 def register(request: str, user: int, name: str) -> bool:
@@ -85,7 +85,7 @@ def register(request: str, user: int, name: str) -> bool:
         tx.append(f"user-{user}", sierradb.NewEvent(Registered(name), tags=tag))
 
     try:
-        store.keyed("users").transact(decide, id=f"register/{request}")
+        store.tenant("users").transact(decide, id=f"register/{request}")
     except sierradb.Conflict as conflict:
         if conflict.already_exists:
             return False

@@ -89,7 +89,13 @@ class Driver:
             print(json.dumps({**reply, "runs": self.runs}, default=to_json), flush=True)
 
     async def call(self, name: str, arguments: Json) -> object:
-        store = self.store.keyed(arguments.pop("key")) if "key" in arguments else self.store
+        store = self.store
+        if "tenant" in arguments:
+            tenant = arguments.pop("tenant")
+            for each in tenant if isinstance(tenant, list) else [tenant]:
+                store = store.tenant(each)
+        if "key" in arguments:
+            store = store.keyed(arguments.pop("key"))
         filters = to_filters(arguments.pop("filters", []))
         match name:
             case "connect":
@@ -102,7 +108,7 @@ class Driver:
                 arguments["upgrades"] = UPGRADES if arguments.get("upgrades") else {}
                 self.store = await result(connect(**arguments))
                 return self.store.database_id
-            case "close" | "written" | "erase":
+            case "close" | "written" | "erase" | "erase_tenant":
                 return await result(getattr(store, name)(**arguments))
             case "call":
                 return await result(store.call(*arguments["words"]))
@@ -295,7 +301,8 @@ def to_start(start: str | int | dict[str, int]) -> str | datetime | dict[int, in
 
 def to_json(value: Any) -> object:
     if isinstance(value, sierradb.Event):
-        fields = {name: getattr(value, name) for name in value.__slots__ if name != "data"}
+        names = (*value.__slots__, "tenant", "local_stream")
+        fields = {name: getattr(value, name) for name in names if name != "data"}
         amount = getattr(value.data, "amount", None)
         return {**fields, "amount": amount, "time": round(value.time.timestamp() * 1000)}
     return value.decode() if isinstance(value, bytes) else asdict(value)

@@ -59,7 +59,7 @@ class AsyncioTest(StoreTestCase, IsolatedAsyncioTestCase):
             tx.append("b", Paid(balance + len(events)))
 
         await self.aio.append("a", Paid(5))
-        receipt = await self.aio.keyed("bank").transact(decide)
+        receipt = await self.aio.transact(decide)
         self.assertEqual((await self.aio.written(receipt.id)).position, receipt.position)
         self.assertEqual(await self.aio.load(account, "b"), (6, 0))
         self.assertEqual([len(page) async for page in self.aio.read("b").pages()], [1])

@@ -42,7 +42,7 @@ class BadInputTest(StoreTestCase):
             tx.require_none(tags="ada@example.org")
             tx.append("a", NewEvent(Paid(1), tags="ada@example.org"))
 
-        users = self.store.keyed("users")
+        users = self.store.tenant("users")
         users.transact(decide)
         self.assertRaisesRegex(sierradb.Conflict, "^[^@]*already exists$", users.transact, decide)
 

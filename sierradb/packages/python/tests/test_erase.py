@@ -22,7 +22,7 @@ class EraseTest(StoreTestCase):
     def test_erase_repeats_while_a_node_is_pending(self) -> None:
         replies = [DONE, EMPTY_PAGE, PENDING, DONE, EMPTY_PAGE, DONE]
         with patch.object(Client, "request", side_effect=replies) as request:
-            self.store.keyed("k").erase("a")
+            self.store.erase("a")
         self.assertEqual(request.call_count, 6)
 
     def test_corrupt_events_fail_the_call(self) -> None:

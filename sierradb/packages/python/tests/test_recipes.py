@@ -50,7 +50,7 @@ class RecipesTest(StoreTestCase):
     def test_a_repeated_bulk_load_stores_each_event_once(self) -> None:
         for _ in range(2):
             self.output_of("bulk_load")
-            streams = [event.stream for event in self.store.read_all()]
+            streams = [event.local_stream for event in self.store.read_all()]
             self.assertEqual(streams, [f"customer-{number}" for number in range(2200)])
 
     def test_duckdb_sums_the_events_of_a_dump_that_are_not_erased(self) -> None:

@@ -25,7 +25,7 @@ def output_of(program: str, *arguments: str) -> str:
 
 class SetupTest(TestCase):
     def test_the_bank_prints_its_statements(self) -> None:
-        with Server(key_rule="single") as server:
+        with Server() as server:
             printed = output_of((HERE.parent / "examples/bank.py").read_text(), server.address)
         self.assertEqual(printed, "account-ada 100\naccount-ada 30\naccount-bob 30\n")
 

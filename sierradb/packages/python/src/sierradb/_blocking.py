@@ -6,7 +6,6 @@ from uuid import UUID
 
 from . import _erase, _load, _supervisor, _transact, _worker, _write
 from ._client import Client
-from ._errors import Invalid
 from ._filter import Filter, Match
 from ._group import GroupCommands, GroupOptions, SeekOptions, Target, UpdateOptions
 from ._limits import HANDLER_TIMEOUT_SECONDS, TIMEOUT_SECONDS
@@ -14,6 +13,7 @@ from ._options import Options
 from ._projection import Projector
 from ._read import AllPager, Pager, StreamPager
 from ._runtime import Threads, run
+from ._scope import Scope
 from ._supervisor import Supervisor
 from ._values import (
     E,
@@ -34,33 +34,38 @@ def connect(addresses: str | Sequence[str], **options: Unpack[Options]) -> "Stor
     """Connects to the first node that answers. An address is host:port or a redis[s]:// URL."""
     client = Client(Threads(), addresses, options)
     run(client.open())
-    return Store(client, set(), None)
+    return Store(Scope(client), set())
 
 
 class Store(Generic[E]):
     """A database. Threads and forked processes can share it."""
 
-    def __init__(self, client: Client, workers: set[Supervisor], key: str | None) -> None:
-        self._client = client
+    def __init__(self, scope: Scope, workers: set[Supervisor]) -> None:
+        self._scope = scope
+        self._client = scope.client
         self._workers = workers
-        self._key = key
 
     @property
     def database_id(self) -> str:
         """Save this id with positions, and pass it to `connect` to detect a restore."""
         return self._client.database_id
 
+    def tenant(self, name: str | None) -> "Store[E]":
+        """Returns a store that reaches only this tenant, and puts `@name/` before all names.
+
+        It shares the connections. None raises `Invalid`, so that no write misses its tenant.
+        """
+        return Store(self._scope.of_tenant(name), self._workers)
+
     def keyed(self, key: str) -> "Store[E]":
         """Returns a store whose streams all have this key. It shares the connections."""
-        if not key:
-            raise Invalid("the key is empty: pass a name such as 'ledger'")
-        return Store(self._client, self._workers, key)
+        return Store(self._scope.keyed(key), self._workers)
 
     def append(
         self, stream: str, events: Events[E], *, expect: Expect | None = None, id: str | None = None
     ) -> Receipt:
         """Stores an event or a list of events atomically, and at most once for each `id`."""
-        return run(_write.append(self._client, self._key, stream, events, expect, id))
+        return run(_write.append(self._scope, stream, events, expect, id))
 
     def transact(
         self, decide: Callable[["Transaction[E]"], object], *, id: str | None = None
@@ -70,20 +75,18 @@ class Store(Generic[E]):
         `decide` must have no side effects. If `id` is already stored, that write's receipt is
         returned, whatever `decide` concludes now.
         """
-        work = _transact.transact(self._client, self._key, lambda tx: decide(Transaction(tx)), id)
+        work = _transact.transact(self._scope, lambda tx: decide(Transaction(tx)), id)
         return run(work)
 
     def load(self, model: Model[S], stream: str) -> Loaded[S]:
         """Returns the state and version of a stream."""
-        return run(_load.load(self._client, self._key, model, stream))
+        return run(_load.load(self._scope, model, stream))
 
     def read(
         self, stream: str, *, start: int | None = None, backward: bool = False, follow: bool = False
     ) -> "Reader[E]":
         """Iterates over a stream from the version `start`. `follow` waits for new events."""
-        return Reader(
-            StreamPager(self._client, self._key, stream, start, backward=backward, follow=follow)
-        )
+        return Reader(StreamPager(self._scope, stream, start, backward=backward, follow=follow))
 
     def read_all(
         self,
@@ -93,18 +96,18 @@ class Store(Generic[E]):
         follow: bool = False,
         **match: Unpack[Match],
     ) -> "Reader[E]":
-        """Iterates over the events of all keys in one order, after a position or "latest"."""
+        """Iterates over the events of all streams in one order, after a position or "latest"."""
         return Reader(
-            AllPager(self._client, filters, match, after, backward=backward, follow=follow)
+            AllPager(self._scope, filters, match, after, backward=backward, follow=follow)
         )
 
     def written(self, id: str, *, stream: str | None = None) -> Receipt | None:
-        """Finds a write. Name one of its streams, unless the store has only one key."""
-        return run(_write.written(self._client, self._key or stream, id))
+        """Finds a write. Name one of its streams, unless the store has a tenant or one key."""
+        return run(_write.written(self._scope, id, stream))
 
     def group(self, name: str, *filters: Filter, **options: Unpack[GroupOptions]) -> "Group[E]":
         """Creates or opens a consumer group. Times are in seconds."""
-        commands = GroupCommands(self._client, name)
+        commands = GroupCommands(self._scope, name)
         run(commands.open(filters, options))
         return Group(commands, self._workers)
 
@@ -112,18 +115,22 @@ class Store(Generic[E]):
         self, *filters: Filter, position: Callable[[], str | None], **match: Unpack[Match]
     ) -> "Projection[E]":
         """Describes an exact read model. `position` returns its saved mark, or None."""
-        return Projection(Projector(self._client, filters, match, position), self._workers)
+        return Projection(Projector(self._scope, filters, match, position), self._workers)
 
     def erase(self, stream: str, *, reason: str | None = None) -> None:
         """Permanently erases the content of a stream and of its snapshots on all nodes."""
-        run(_erase.erase(self._client, self._key, stream, reason))
+        run(_erase.erase(self._scope, stream, reason))
+
+    def erase_tenant(self, name: str, *, reason: str | None = None) -> None:
+        """Closes a tenant for writes, and permanently erases the content of all of its streams."""
+        run(_erase.erase_tenant(self._scope, name, reason))
 
     def call(self, *words: Word) -> Any:
         """Sends any other command once, and returns its reply. Strings and dict keys are bytes."""
         return run(self._client.call(words))
 
     def close(self, *, timeout: float | None = None) -> None:
-        """Stops workers, ends waiting reads and closes the connections, also of keyed stores.
+        """Stops workers, ends waiting reads and closes the connections, for all tenants and keys.
 
         `timeout` is that of `Worker.stop`, for all workers together.
         """
@@ -147,11 +154,11 @@ class Transaction(Generic[E]):
         return run(self._decision.load(model, stream))
 
     def query(self, *filters: Filter, **match: Unpack[Match]) -> list[Event[E]]:
-        """Returns the matching stored events of the store's key."""
+        """Returns the matching stored events of the store's tenant or key."""
         return run(self._decision.query(filters, match))
 
     def require_none(self, *filters: Filter, **match: Unpack[Match]) -> None:
-        """Makes the write fail with `Conflict` if an event of the store's key matches.
+        """Makes the write fail with `Conflict` if an event of the tenant or key matches.
 
         That includes the events that this transaction has appended so far.
         """

@@ -60,7 +60,7 @@ class _Frozen(Exception):
 
 
 class Client:
-    """The state that a store shares with its keyed stores, readers, groups and workers."""
+    """The state that a store shares with those of keys and tenants, and with its workers."""
 
     def __init__(self, runtime: Runtime, addresses: str | Sequence[str], options: Options) -> None:
         check_names(options, Options)
@@ -77,11 +77,13 @@ class Client:
             raise Invalid("timeout must be more than 0 seconds")
         self._silence_max = self.timeout / limits.ATTEMPTS_PER_TIMEOUT
         self._addresses = parse_addresses(addresses, options)
+        self.username, _ = self._addresses[0].login or ("default", "")
         self._route = options.get("route")
         if not isinstance(self._route, bool | None):
             raise Invalid(f"route must be True or False, not {self._route!r}")
         self._router = Router(runtime, self._addresses)
         self.is_single = False
+        self.has_tenants = False
         self.accepts_workers = True
         self._is_closed = False
         self._reset_pool()
@@ -354,6 +356,7 @@ class Client:
                 f"{address.name} has database {found}, not {self.database_id}: check the address, "
                 "or after a restore rebuild what was derived from the events and connect again"
             )
+        self.has_tenants |= numbers >= limits.TENANTS_VERSION_MIN
 
     async def _exchange(self, link: Link, words: Sequence[Word], watch: Watch) -> Any:
         is_reusable = False

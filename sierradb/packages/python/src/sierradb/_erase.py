@@ -1,37 +1,80 @@
-"""Erases a stream and its snapshots, and waits until no node has their content."""
+"""Erases a stream and its snapshots, or a tenant, and waits until no node has their content."""
 
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from . import _limits as limits
 from ._client import Client
 from ._errors import Denied, Invalid, NotFound, Unavailable
-from ._events import SNAPSHOT_PREFIX, SNAPSHOT_TYPE, check_stream, key_words
+from ._events import SNAPSHOT_TYPE, key_words
 from ._log import log
-from ._snapshots import is_key_mismatch, snapshot_keys
+from ._names import SNAPSHOT_PREFIX, snapshot_stream, tenant_of
+from ._scope import Scope
+from ._snapshots import is_key_mismatch, may_have_old_snapshots, snapshot_keys
 from ._values import Word
 
 # These entries of the last reply mean that data may remain.
 _REMAINDERS = (b"skipped", b"other_streams", b"unchecked_partitions")
 _FIELDS = ("stream_version", "event_name", "event_id")
+_Reply = dict[bytes, int]
 
 
-async def erase(client: Client, key: str | None, stream: str, reason: str | None) -> None:
-    check_stream(stream)
-    deadline = None
-    while True:
+async def erase(scope: Scope, stream: str, reason: str | None) -> None:
+    client, key, stream = scope.client, scope.key, scope.id_of(stream)
+    shared: set[str] = set()  # the streams of snapshots that have other events too
+
+    async def erase_snapshots(key: str | None, snapshots: str) -> list[_Reply]:
+        keys = snapshot_keys(client, key, stream)
+        return await _erase_snapshots(client, keys, snapshots, reason, shared)
+
+    async def attempt() -> list[_Reply]:
         # The events go first, so that later loads cannot save another snapshot of them.
         replies = [await _send(client, key, stream, ("STREAM", stream), reason)]
+        if tenant_of(stream):
+            replies += await erase_snapshots(None, snapshot_stream(stream))
+            if not await may_have_old_snapshots(scope, stream, "EERASE", "STREAM"):
+                return replies
         is_only = not replies[0].keys() & {b"other_streams", b"unchecked_partitions"}
-        replies += await _erase_snapshots(client, key, stream, reason)
+        replies += await erase_snapshots(key, SNAPSHOT_PREFIX + stream)
         # A store without a key may have saved the snapshots under the default key of their stream.
         if is_only and key is not None and replies[-1].get(b"other_streams"):
             replies[-1][b"other_streams"] = 0
-            replies += await _erase_snapshots(client, None, stream, reason)
+            replies += await erase_snapshots(None, SNAPSHOT_PREFIX + stream)
+        return replies
+
+    await _repeat(client, f"stream {stream!r}", attempt)
+    for snapshots in shared:
+        log.warning(
+            "stream %r has events that are not snapshots, so those and any trimmed snapshots are "
+            "not erased: if they hold data of stream %r, erase that stream too",
+            snapshots,
+            stream,
+        )
+
+
+async def erase_tenant(scope: Scope, name: str, reason: str | None) -> None:
+    client = scope.client
+    if scope != Scope(client):
+        raise Invalid("this store cannot erase a tenant: use the plain store")
+    if not (target := scope.of_tenant(name).key_name):
+        raise Invalid("the tenant is missing: pass its name")
+
+    async def attempt() -> list[_Reply]:
+        return [await _request(client, ("ETENANT", "ERASE", name), target, reason)]
+
+    await _repeat(client, f"tenant {name!r}", attempt)
+
+
+async def _repeat(
+    client: Client, subject: str, attempt: Callable[[], Awaitable[list[_Reply]]]
+) -> None:
+    deadline = None
+    while True:
+        replies = await attempt()
         if any(b"unreadable" in reply for reply in replies):
             raise Unavailable(
-                f"failed to erase corrupt events of stream {stream!r}: "
+                f"failed to erase corrupt events of {subject}: "
                 "repair the data, and repeat the call",
                 code="READERR",
             )
@@ -44,40 +87,33 @@ async def erase(client: Client, key: str | None, stream: str, reason: str | None
             if not is_pending:
                 break
             raise Unavailable(
-                f"stream {stream!r} reads as erased, but the files of a node may still hold its "
+                f"{subject} reads as erased, but the files of a node may still hold its "
                 "content: check that all nodes are up, and repeat the call"
             )
         await client.pause(limits.POLL_SECONDS)
     for reply in replies:
         if any(map(reply.get, _REMAINDERS)):
-            log.warning("data of stream %r may remain; see the reply of EERASE: %s", stream, reply)
-    if any(reply.get(b"shared") for reply in replies):
-        log.warning(
-            "stream %r has events that are not snapshots, so those and any trimmed snapshots are "
-            "not erased: if they hold data of stream %r, erase that stream too",
-            SNAPSHOT_PREFIX + stream,
-            stream,
-        )
+            log.warning("data of %s may remain; see the reply of EERASE: %s", subject, reply)
 
 
 async def _erase_snapshots(
-    client: Client, key: str | None, stream: str, reason: str | None
-) -> list[dict[bytes, int]]:
-    snapshots = SNAPSHOT_PREFIX + stream
+    client: Client, keys: list[str | None], snapshots: str, reason: str | None, shared: set[str]
+) -> list[_Reply]:
     if len(snapshots.encode()) > limits.STREAM_BYTES_MAX:
         return []
     replies = []
     count = 0  # of the streams with this name, under all keys
-    whole = shared = 0  # how many of them are erased as a whole, and how many by id
-    for each in snapshot_keys(client, key, stream):
+    erased = 0  # how many of them are erased, as a whole or by id
+    for each in keys:
         try:
             ids = await _ids_if_shared(client, each, snapshots)
             if ids is None:
                 replies.append(await _send(client, each, snapshots, ("STREAM", snapshots), reason))
                 count = max(count, 1 + replies[-1].pop(b"other_streams", 0))
-                whole += 1
+                erased += 1
                 continue
-            shared += 1
+            erased += 1
+            shared.add(snapshots)
             for start in range(0, len(ids), limits.PAGE_EVENTS):
                 page = ids[start : start + limits.PAGE_EVENTS]
                 replies.append(await _send(client, each, snapshots, page, reason))
@@ -94,8 +130,7 @@ async def _erase_snapshots(
                 f"let the user append to {snapshots!r}, and repeat the call",
                 code=error.code,
             ) from None
-    others_left = max(0, count - whole - shared)
-    return [*replies, {b"pending": 0, b"other_streams": others_left, b"shared": shared}]
+    return [*replies, {b"pending": 0, b"other_streams": max(0, count - erased)}]
 
 
 async def _ids_if_shared(client: Client, key: str | None, stream: str) -> list[bytes] | None:
@@ -124,7 +159,12 @@ async def _ids_if_shared(client: Client, key: str | None, stream: str) -> list[b
 
 async def _send(
     client: Client, key: str | None, stream: str, events: Sequence[Word], reason: str | None
-) -> dict[bytes, int]:
-    options = (*key_words(key), *(() if reason is None else ("REASON", reason)))
-    words = ("EERASE", *events, *options)
-    return dict(await client.request(words, key or stream, block=limits.ERASE_SECONDS))
+) -> _Reply:
+    return await _request(client, ("EERASE", *events, *key_words(key)), key or stream, reason)
+
+
+async def _request(
+    client: Client, words: Sequence[Word], target: str, reason: str | None
+) -> _Reply:
+    options = () if reason is None else ("REASON", reason)
+    return dict(await client.request((*words, *options), target, block=limits.ERASE_SECONDS))

@@ -7,10 +7,7 @@ _WRONG_VERSION = re.compile(
     r"current stream version is (\w+) but expected (\w+) for partition key \S+ and stream id (.*)"
 )
 _BROKEN_CONDITION = re.compile(r"event (\d+) of partition ")
-_KEY_RULE_ADVICE = (
-    ". Choose single if one write must span streams and one leader is enough, and otherwise the "
-    "default. The rule is permanent: see sierradb/docs/guide/keys.md"
-)
+_TENANT_ADVICE = ". If you have no tenants, use one: call store.tenant(name)"
 
 
 class Error(Exception):
@@ -127,7 +124,7 @@ def from_reply(reply: str) -> Error:
     if code == "TRYAGAIN" and "parked streams: use EGROUP RETRY" in text:
         return Invalid(text, code=code)  # room appears only after the delivery has ended
     if code == "INVALIDARG" and "have different keys, but a write" in text:
-        return Invalid(text + _KEY_RULE_ADVICE, code=code)
+        return Invalid(text + _TENANT_ADVICE, code=code)
     if code == "INVALIDARG" and re.match(r"the position \w+ is beyond the events", text):
         advice = "Rebuild what was derived from the events, and connect again"
         return DatabaseChanged(f"{text}. {advice}", code=code)

@@ -9,10 +9,10 @@ import msgspec
 from . import _json as json
 from ._compare import data_change
 from ._errors import Invalid
-from ._types import NOTICE_PREFIX, NOTICE_TYPE, EventTypes
+from ._names import NOTICE_TYPE, SNAPSHOT_PREFIX, is_server_event, local_name
+from ._types import EventTypes
 from ._values import Event, NewEvent, Word
 
-SNAPSHOT_PREFIX = "snapshot-"
 SNAPSHOT_TYPE = "Snapshot"
 POSITION = "[0-9a-f]{36}"
 _EPOCH = datetime.fromtimestamp(0, UTC)
@@ -40,7 +40,7 @@ class Row(NamedTuple):
     @property
     def is_snapshot(self) -> bool:
         is_named = self.event_name == SNAPSHOT_TYPE.encode()
-        return is_named and self.stream_id.startswith(SNAPSHOT_PREFIX.encode())
+        return is_named and local_name(self.stream_id.decode()).startswith(SNAPSHOT_PREFIX)
 
 
 FIELDS = ("FIELDS", len(Row._fields), *Row._fields)
@@ -61,11 +61,10 @@ def key_words(key: str | None) -> tuple[Word, ...]:
 
 def check_stream(stream: str) -> None:
     if not isinstance(stream, str):
-        raise Invalid(f"a stream's name must be a string, not {type(stream).__name__}")
+        raise Invalid(f"a name must be a string, not {type(stream).__name__}")
 
 
 def encode(types: EventTypes, stream: str, events: Any, trace: dict[str, str]) -> list[Encoded]:
-    check_stream(stream)
     # A named tuple is one event.
     is_many = type(events) in (list, tuple) or isinstance(events, Iterator)
     encoded = []
@@ -129,8 +128,7 @@ def decode_row(types: EventTypes, row: Row, delivery: int | None = None) -> Even
 
 
 def _erased_ids(stream: str, payload: bytes | None) -> tuple[str, ...]:
-    # Permissions protect only the streams of notices. Any writer can use their type.
-    ids = stream.startswith(NOTICE_PREFIX) and decode_metadata(payload or b"").get("event_ids")
+    ids = is_server_event(stream, NOTICE_TYPE) and decode_metadata(payload or b"").get("event_ids")
     return tuple(map(str, ids)) if isinstance(ids, list) else ()
 
 

@@ -5,7 +5,8 @@ from typing import Any, TypedDict, Unpack
 
 from ._errors import Invalid
 from ._events import Encoded
-from ._types import NOTICE_PREFIX, NOTICE_TYPE, EventTypes
+from ._names import ANY_TENANT, NOTICE_PREFIX, NOTICE_TYPE, local_name, tenant_of
+from ._scope import Scope
 from ._values import Word, check_names
 
 _KEYWORDS = {"type": "NAME", "prefix": "PREFIX", "tags": "TAG"}
@@ -34,14 +35,19 @@ class Filter:
 
 
 def alternatives(
-    types: EventTypes, filters: Sequence[Filter], keywords: Mapping[str, Any]
+    scope: Scope, filters: Sequence[Filter], keywords: Mapping[str, Any]
 ) -> list[Alternative]:
     """Returns the arguments of each alternative. Keywords of other options are ignored."""
-    own = _arguments(types, keywords)
-    if (own and filters) or not all(isinstance(each, Filter) for each in filters):
+    own, unfiltered = _arguments(scope, keywords), everything(scope)
+    if (own != unfiltered and filters) or not all(isinstance(each, Filter) for each in filters):
         raise Invalid("give either Filter objects, or the keywords type, prefix and tags")
-    found = [_arguments(types, each.match) for each in filters] or [own]
-    return found if all(found) else [()]
+    found = [_arguments(scope, each.match) for each in filters] or [own]
+    return [unfiltered] if unfiltered in found else found
+
+
+def everything(scope: Scope) -> Alternative:
+    """Returns the alternative that matches all events of a store."""
+    return _arguments(scope, {})
 
 
 def joined(alternatives: Sequence[Alternative]) -> list[Word]:
@@ -56,12 +62,21 @@ def matching(alternative: Alternative, events: Sequence[Encoded]) -> list[int]:
         index
         for index, event in enumerate(events)
         if (not names or event.type in names)
-        and event.stream.startswith(prefixes or "")
+        and (not prefixes or any(_has_prefix(event.stream, it) for it in prefixes))
         and all(tag in event.tags for tag in tags)
     ]
 
 
-def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
+def _has_prefix(stream: str, prefix: str) -> bool:
+    if prefix.startswith(ANY_TENANT) and tenant_of(stream):
+        stream = ANY_TENANT + local_name(stream)
+    return stream.startswith(prefix)
+
+
+def _arguments(scope: Scope, match: Mapping[str, Any]) -> Alternative:
+    types = scope.client.types
+    if scope.tenant:
+        match = {"prefix": scope.key_name, **match}
     words: list[Word] = []
     fields: dict[str, list[Any]] = {}
     for name, keyword in _KEYWORDS.items():
@@ -76,13 +91,18 @@ def _arguments(types: EventTypes, match: Mapping[str, Any]) -> Alternative:
             raise Invalid(f"`{name}` needs one or more strings: omit it to match all events")
         if name == "type":
             values = list(dict.fromkeys(it for value in values for it in types.family(value)))
+        if name == "prefix":
+            values = [scope.id_of(it) for it in values]
         fields[name] = values
         for value in sorted(values):  # equal filters must have equal arguments
             words += (keyword, value)
-    wants_notices = any(it.startswith(NOTICE_PREFIX) for it in fields.get("prefix", ()))
+    wants_notices = any(
+        local_name(it.removeprefix(ANY_TENANT)).startswith(NOTICE_PREFIX)
+        for it in fields.get("prefix", ())
+    )
     if wants_notices and ("tags" in fields or NOTICE_TYPE not in fields.get("type", [NOTICE_TYPE])):
         types.warnings.once(
-            f"a filter has the prefix {NOTICE_PREFIX}, but its types or tags exclude erasure "
-            f"notices: pass Filter(prefix={NOTICE_PREFIX!r}) as a separate alternative"
+            "a filter has a prefix for notices, but its types or tags exclude erasure notices: "
+            "pass Filter(prefix=...) with that prefix as a separate alternative"
         )
     return tuple(words)

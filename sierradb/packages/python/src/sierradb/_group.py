@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypedDict
 
 from . import _limits as limits
-from ._client import Client
 from ._errors import Denied, Invalid, NotFound, Parked, WaitTimeout
 from ._events import POSITION
 from ._filter import Filter, Match, alternatives, joined
+from ._scope import Scope
 from ._values import (
     GroupInfo,
     ParkedStream,
@@ -20,6 +20,7 @@ from ._values import (
     Word,
     check_names,
     check_seconds,
+    sequences_by_id,
 )
 from ._wait import Wait
 
@@ -48,9 +49,11 @@ class UpdateOptions(_Settings, total=False):
 
 
 class GroupCommands:
-    def __init__(self, client: Client, name: str) -> None:
-        self.client = client
-        self.name = name
+    def __init__(self, scope: Scope, name: str) -> None:
+        scope.check_spans_streams()
+        self.client = scope.client
+        self.name = scope.id_of(name)
+        self._scope = scope
 
     async def open(self, filters: Sequence[Filter], options: GroupOptions) -> None:
         check_names(options, GroupOptions)
@@ -58,7 +61,7 @@ class GroupCommands:
             with suppress(NotFound):
                 await self._send("INFO")
                 return
-        filter = joined(alternatives(self.client.types, filters, options))
+        filter = joined(alternatives(self._scope, filters, options))
         settings = _settings({name: value for name, value in options.items() if value is not None})
         try:
             await self._send("CREATE", *_from(options.get("start", "earliest")), *settings, *filter)
@@ -100,8 +103,10 @@ class GroupCommands:
 
     async def seek(self, to: Target, filters: Sequence[Filter], options: SeekOptions) -> None:
         check_names(options, SeekOptions)
-        filter = joined(alternatives(self.client.types, filters, options))
-        if filters and not filter:
+        filter = joined(alternatives(self._scope, filters, options))
+        if not filters and not options.keys() & Match.__annotations__:
+            filter = []  # the group keeps its own
+        elif not filter:
             filter = ["ALL"]
         for attempts_left in reversed(range(limits.SEEK_ATTEMPTS_MAX)):
             start = _from(await self._pending() if to == "pending" else to)
@@ -175,6 +180,7 @@ class GroupCommands:
             if start is not None:
                 raise Invalid("start is a version of one stream: name that stream too")
             return int(await self._send("RETRY"))
+        stream = self._scope.id_of(stream)
         skip: tuple[Word, ...] = () if start is None else ("FROM", start)
         partitions = [each.partition for each in await self.parked() if each.stream == stream]
         if skip and len(partitions) > 1:
@@ -188,7 +194,7 @@ class GroupCommands:
     async def wait(self, receipt: Receipt, timeout: float) -> None:
         wait = Wait(timeout)
         if receipt.partition is not None:
-            for stream, sequence in receipt.sequences.items():
+            for stream, sequence in sequences_by_id(receipt).items():
                 wait.late = WaitTimeout(
                     f"group {self.name!r} has not handled the write to stream {stream!r} in time: "
                     "check that its workers run, and see info() for their last error",

@@ -7,9 +7,11 @@ and including that event.
 from . import _limits as limits
 from ._client import Client
 from ._errors import Denied, Invalid, Removed
-from ._events import check_stream, undecodable
+from ._events import undecodable
+from ._names import SNAPSHOT_PREFIX, snapshot_stream
 from ._scan import scan
-from ._snapshots import Snapshot, Snapshots, snapshot_keys
+from ._scope import Scope
+from ._snapshots import Snapshot, Snapshots, may_have_old_snapshots, snapshot_keys
 from ._values import Loaded, Model, S
 
 # Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
@@ -17,25 +19,31 @@ _FIELDS = (b"event_name", b"payload")
 _FIELDS_WITH_ID = (*_FIELDS, b"event_id")
 
 
-async def load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
-    check_stream(stream)
+async def load(scope: Scope, model: Model[S], stream: str) -> Loaded[S]:
+    stream = scope.id_of(stream)
     try:
-        return await _load(client, key, model, stream)
+        return await _load(scope, model, stream, snapshot_stream(stream))
     except Removed as error:
-        # Only a trim justifies the search under the other key, which most loads would not need.
-        others = snapshot_keys(client, key, stream)[1:]
-        has_trim = error.is_trimmed or model.erased is not None
-        if not (others and has_trim and model.snapshot is not None):
+        # Only a trim justifies the search in another place, which most loads would not need.
+        if model.snapshot is None or not (error.is_trimmed or model.erased):
             raise
         removed = error
-    loaded = await _load(client, others[0], model, stream)
+    if others := snapshot_keys(scope.client, scope.key, stream)[1:]:
+        scope = scope._replace(key=others[0])
+    elif await may_have_old_snapshots(scope, stream, "ESCAN"):
+        scope = Scope(scope.client, scope.key)
+    else:
+        raise removed
+    loaded = await _load(scope, model, stream, SNAPSHOT_PREFIX + stream)
     if loaded.version == "empty":  # the stream has a third key
         raise removed
     return loaded
 
 
-async def _load(client: Client, key: str | None, model: Model[S], stream: str) -> Loaded[S]:
-    snapshots = None if model.snapshot is None else Snapshots(client, key, model, stream)
+async def _load(scope: Scope, model: Model[S], stream: str, name: str) -> Loaded[S]:
+    """`name` is the stream of the snapshots."""
+    client, key = scope.client, scope.key
+    snapshots = None if model.snapshot is None else Snapshots(scope, model, stream, name)
     start = await snapshots.newest() if snapshots else None
     end, denied = None, snapshots.denied if snapshots else None
     if snapshots and start and snapshots.is_outdated:

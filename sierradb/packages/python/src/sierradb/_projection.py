@@ -11,15 +11,15 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from . import _limits as limits
-from ._client import Client
 from ._errors import DatabaseChanged, Invalid, WaitTimeout
 from ._events import POSITION, Row, decode_maps
 from ._filter import Filter, Match, alternatives, joined
 from ._log import log
 from ._runtime import Unfinished
+from ._scope import Scope
 from ._supervisor import Consumer, HandlerTimeout, Supervisor, failure_delay
 from ._tracing import handler_span
-from ._values import Receipt, Word, check_names
+from ._values import Receipt, Word, check_names, sequences_by_id
 from ._wait import Wait
 
 _ORDER = ("ORDERED", "WITHPOSITION")
@@ -29,15 +29,16 @@ _BLOCK = ("BLOCK", round(limits.WORKER_BLOCK_SECONDS * 1000))
 class Projector:
     def __init__(
         self,
-        client: Client,
+        scope: Scope,
         filters: Sequence[Filter],
         match: Match,
         read_mark: Callable[[], object],
     ) -> None:
         check_names(match, Match)
-        client.runtime.check_callback(read_mark)
-        self.client = client
-        self.filter = joined(alternatives(client.types, filters, match))
+        scope.check_spans_streams()
+        self.client = scope.client
+        self.client.runtime.check_callback(read_mark)
+        self.filter = joined(alternatives(scope, filters, match))
         self.read_mark = read_mark
 
     def start(
@@ -69,7 +70,7 @@ class Projector:
         wait.late = WaitTimeout(
             "the projection has not reached the write in time: check that a process has started "
             "it, and see its log",
-            stream=next(iter(receipt.versions), "") if isinstance(receipt, Receipt) else "",
+            stream=next(iter(sequences_by_id(receipt)), "") if isinstance(receipt, Receipt) else "",
         )
         self.client.check_open()
         is_latest = receipt == "latest" or (isinstance(receipt, Receipt) and not receipt.position)

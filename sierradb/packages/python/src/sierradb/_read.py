@@ -12,10 +12,11 @@ from collections.abc import Sequence
 from . import _limits as limits
 from ._client import Client
 from ._errors import Invalid, Unavailable
-from ._events import POSITION, Row, check_stream, decode_maps, decode_row
+from ._events import POSITION, Row, decode_maps, decode_row
 from ._filter import Filter, Match, alternatives, joined
 from ._log import log
 from ._scan import is_hidden, scan, stream_key
+from ._scope import Scope
 from ._values import Event, Word, check_names
 
 _BLOCK = ("BLOCK", round(limits.BLOCK_SECONDS * 1000))
@@ -59,20 +60,18 @@ class Pager(ABC):
 class StreamPager(Pager):
     def __init__(
         self,
-        client: Client,
-        key: str | None,
+        scope: Scope,
         stream: str,
         start: int | None,
         *,
         backward: bool,
         follow: bool,
     ) -> None:
-        super().__init__(client, backward=backward, follow=follow)
-        check_stream(stream)
+        super().__init__(scope.client, backward=backward, follow=follow)
         if start is not None and (type(start) is not int or start < 0):
             raise Invalid(f"start must be a version, not {start!r}")
-        self._key = key
-        self._stream = stream
+        self._key = scope.key
+        self._stream = scope.id_of(stream)
         self._next: Word = start if start is not None else "+" if backward else 0
         self._partition_key: tuple[Word, ...] = ()
 
@@ -101,7 +100,7 @@ class StreamPager(Pager):
         # EREAD would not wait for a stream that has another key.
         if key and not self._partition_key:
             found = await stream_key(client, key, stream)
-            if found and (client.layout.is_single or found == client.layout.key_uuid(key)):
+            if found == client.layout.key_uuid(key):
                 self._partition_key = ("PARTITION_KEY", found)
         if (key and not self._partition_key) or stream.upper() in _EREAD_KEYWORDS:
             await client.pause(limits.POLL_SECONDS)
@@ -114,7 +113,7 @@ class StreamPager(Pager):
 class AllPager(Pager):
     def __init__(
         self,
-        client: Client,
+        scope: Scope,
         filters: Sequence[Filter],
         match: Match,
         after: str | None,
@@ -122,12 +121,13 @@ class AllPager(Pager):
         backward: bool,
         follow: bool,
     ) -> None:
-        super().__init__(client, backward=backward, follow=follow)
+        super().__init__(scope.client, backward=backward, follow=follow)
         check_names(match, Match)
+        scope.check_spans_streams()
         if after is not None and not re.fullmatch(f"latest|{POSITION}", str(after)):
             raise Invalid(f"after must be the position of an event or 'latest', not {after!r}")
         self._cursor: Word = after or ("LATEST" if backward else 0)
-        self._filter = joined(alternatives(client.types, filters, match))
+        self._filter = joined(alternatives(scope, filters, match))
 
     async def _fetch(self) -> list[Event]:
         order = ("ORDERED", "WITHPOSITION", "REV" if self._backward else "WHOLE")

@@ -5,7 +5,6 @@ Threads share a router without a lock. A race can only cause a forwarded request
 
 import hashlib
 import math
-import re
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
@@ -13,11 +12,11 @@ from typing import Any
 from uuid import UUID
 
 from . import _limits as limits
+from ._names import tenant_of
 from ._options import Address
 from ._runtime import Job, Runtime
 
 _KEY_NAMESPACE = bytes.fromhex("219bd637e27953e99e2beabe5d9120cc")
-_TENANT = re.compile(r"@([A-Za-z0-9._-]{1,64})/")
 _TENANT_MARK = "\0"  # no name contains it
 
 Target = str | int | None
@@ -34,19 +33,19 @@ class Layout:
         self._has_braces = hello[b"key_rule"] == b"braces"
         self._partition_count: int = hello[b"num_partitions"]
         self._bucket_count: int = hello[b"num_buckets"]
-        self._only_bucket = self._bucket_of_key("")
+        self._single_bucket = self._bucket_of_key("")
 
     def bucket(self, target: Target) -> int | None:
-        if self.is_single:
-            return self._only_bucket
-        if not isinstance(target, str):
-            return target % self._bucket_count if isinstance(target, int) else None
-        return self._bucket_of_key(self.key_text(target))
+        if isinstance(target, int):
+            return target % self._bucket_count
+        if isinstance(target, str) and (text := self.key_text(target)):
+            return self._bucket_of_key(text)
+        return self._single_bucket if self.is_single else None
 
     def key_text(self, name: str) -> str:
         """Returns the part of a name that decides its key."""
-        if tenant := _TENANT.match(name):
-            return _TENANT_MARK + tenant[1]
+        if tenant := tenant_of(name):
+            return _TENANT_MARK + tenant
         if self._has_braces:
             inner, brace, _ = name.partition("{")[2].partition("}")
             return inner if inner and brace else name

@@ -17,12 +17,11 @@ async def scan(
     client: Client, key: str | None, stream: str, options: Sequence[Word], fields: Sequence[Word]
 ) -> dict[bytes, Any]:
     """Sends `ESCAN` with `options`, which begin with the range."""
-    is_checked = key is not None and not client.layout.is_single
-    if is_checked:
+    if key is not None:
         fields = (*fields, b"partition_key")
     words = (b"ESCAN", stream, *options, *key_words(key), b"FIELDS", len(fields), *fields)
     page: dict[bytes, Any] = await client.request(words, key or stream)
-    if key is None or not is_checked:
+    if key is None:
         return page
     found = None
     for row in page[b"events"]:
@@ -39,7 +38,7 @@ async def scan(
 
 async def is_hidden(client: Client, key: str | None, stream: str) -> bool:
     """Whether a stream that the server has found belongs to another key."""
-    if key is None or client.layout.is_single:
+    if key is None:
         return False
     page = await scan(client, key, stream, (0, b"+", b"COUNT", 1), ())
     return not page[b"events"] and b"trimmed" not in page

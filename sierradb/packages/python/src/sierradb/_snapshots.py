@@ -11,9 +11,10 @@ from . import _limits as limits
 from ._client import Client
 from ._compare import state_change
 from ._errors import Conflict, Denied, Error, Invalid
-from ._events import SNAPSHOT_PREFIX, SNAPSHOT_TYPE, Encoded, key_words
+from ._events import SNAPSHOT_TYPE, Encoded, key_words
 from ._log import log
-from ._types import NOTICE_PREFIX
+from ._names import NOTICE_PREFIX, SNAPSHOT_PREFIX, snapshot_stream, tenant_of
+from ._scope import Scope
 from ._values import Model, Version, Word
 from ._write import write, write_id
 
@@ -28,12 +29,13 @@ class Snapshot(NamedTuple):
 
 
 class Snapshots:
-    def __init__(self, client: Client, key: str | None, model: Model[Any], stream: str) -> None:
-        self._client = client
-        self._key = key
+    def __init__(self, scope: Scope, model: Model[Any], stream: str, name: str) -> None:
+        self._scope = scope
+        self._client = scope.client
+        self._key = None if tenant_of(name) else scope.key  # that of the snapshots
         self._model = model
         self._stream = stream
-        self._name = SNAPSHOT_PREFIX + stream
+        self._name = name
         self._schema = self._found_schema = str(model.snapshot)
         self._version: Version | None = None  # None if the stream of snapshots cannot be used
         self.denied: Denied | None = None
@@ -75,12 +77,15 @@ class Snapshots:
         return Snapshot(state, int(version), event_id)
 
     async def _last_erasure(self) -> str:
-        request, target = self._client.request, self._key or self._stream
+        client, stream, target = self._client, self._stream, self._scope.key or self._stream
         try:
-            if not (info := await request(("ESINFO", self._stream, *key_words(self._key)), target)):
+            info = await client.request(("ESINFO", stream, *key_words(self._scope.key)), target)
+            if not info:
                 return ""
-            key = info[b"partition_key"].decode()
-            info = await request(("ESINFO", NOTICE_PREFIX + key, "PARTITION_KEY", key), target)
+            key, tenant = info[b"partition_key"], tenant_of(stream)
+            is_in_tenant = tenant and key == client.layout.key_uuid(stream)
+            notices = (f"@{tenant}/" if is_in_tenant else "") + NOTICE_PREFIX + key.decode()
+            info = await client.request(("ESINFO", notices, "PARTITION_KEY", key), target)
         except Denied:
             self._client.warnings.once(
                 f"the model {self._model.snapshot!r} has `erased`, but the user cannot look for "
@@ -133,18 +138,20 @@ class Snapshots:
         metadata = f"{end.version} {end.event_id.decode()} {self._schema}".encode()
         event = Encoded(self._name, SNAPSHOT_TYPE, payload, metadata, ())
         check = ("CHECK", "STREAM", self._name, self._version)
-        key, *others = snapshot_keys(self._client, self._key, self._stream)
+        keys = snapshot_keys(self._client, self._key, self._stream)
+        scope, *others = (self._scope._replace(key=key) for key in keys)
         try:
             try:
-                await write(self._client, key, write_id(None), check, [event], timeout=0)
+                await write(scope, write_id(None), check, [event], timeout=0)
             except Invalid as error:
                 if not (others and is_key_mismatch(error)):
                     raise
-                await write(self._client, others[0], write_id(None), check, [event], timeout=0)
-        except (Conflict, Denied) as error:  # another load was faster, or the user may only read
-            log.info("failed to save a snapshot of stream %r: %s", self._stream, error)
+                await write(others[0], write_id(None), check, [event], timeout=0)
         except Error as error:
-            log.warning("failed to save a snapshot of stream %r: %s", self._stream, error)
+            # Another load can be faster, the user may only read, or the tenant is closed.
+            is_normal = isinstance(error, Conflict | Denied) or "is closed for writes" in str(error)
+            report = log.info if is_normal else log.warning
+            report("failed to save a snapshot of stream %r: %s", self._stream, error)
 
     def _encode(self, state: Any) -> bytes | None:
         codec, state_type = self._client.types.codec, self._model.state_type
@@ -175,9 +182,32 @@ def snapshot_keys(client: Client, key: str | None, stream: str) -> list[str | No
     get the default key of their own stream.
     """
     text = client.layout.key_text
-    if text(key or stream) == text(stream) != text(SNAPSHOT_PREFIX + stream):
+    if text(key or stream) == text(stream) != text(snapshot_stream(stream)):
         return [key, stream if key is None else None]
     return [key]
+
+
+async def may_have_old_snapshots(scope: Scope, stream: str, *command: Word) -> bool:
+    """Whether to send `command` for the snapshots that 0.8.0 kept outside a stream's tenant.
+
+    A user who is limited to the tenant would only get a denial, which the server logs. That is
+    worth it if the stream's key shows that it is older than tenants.
+    """
+    client, old = scope.client, SNAPSHOT_PREFIX + stream
+    if not tenant_of(stream) or len(old.encode()) > limits.STREAM_BYTES_MAX:
+        return False
+
+    async def may_send(*words: Word) -> bool:
+        try:
+            return bool(await client.request(("ACL", "DRYRUN", client.username, *words)) == b"OK")
+        except Denied:  # this address has another user
+            return True
+
+    if await may_send(*command, old):
+        return True
+    words = ("ESINFO", stream, *key_words(scope.key))
+    info = await may_send(*words) and await client.request(words, scope.key or stream)
+    return bool(info and info[b"partition_key"] != client.layout.key_uuid(stream))
 
 
 def is_key_mismatch(error: Error) -> bool:

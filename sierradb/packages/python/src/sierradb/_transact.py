@@ -6,13 +6,15 @@ from uuid import UUID, uuid5
 
 from . import _limits as limits
 from . import _tracing as tracing
-from ._client import Client, backoff, jitter
+from ._client import backoff, jitter
 from ._errors import Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable
-from ._events import Encoded, check_stream, decode_maps, encode, key_words
-from ._filter import Alternative, Filter, Match, alternatives, joined, matching
+from ._events import Encoded, decode_maps, encode, key_words
+from ._filter import Alternative, Filter, Match, alternatives, everything, joined, matching
 from ._load import load
+from ._names import tenant_of
 from ._runtime import Unfinished
 from ._scan import is_hidden
+from ._scope import USE_TENANT, Scope
 from ._values import Event, Model, NewEvent, Receipt, S, Version, Word, check_names
 from ._write import write, write_id, written
 
@@ -22,9 +24,10 @@ _UUID_NAMESPACE = UUID("6f1d0c52-8a3e-4b7d-9c21-5e0a7d4b93f8")
 class Decision:
     """Records what one run of `decide` reads and appends."""
 
-    def __init__(self, client: Client, key: str | None, id: str, trace: dict[str, str]) -> None:
-        self._client = client
-        self._key = key
+    def __init__(self, scope: Scope, id: str, trace: dict[str, str]) -> None:
+        self._scope = scope
+        self._client = scope.client
+        self._key = scope.key
         self._id = id
         self._uuid_count = 0
         self._trace = trace
@@ -51,8 +54,8 @@ class Decision:
         return finish()
 
     async def load(self, model: Model[S], stream: str) -> S:
-        self._touch(stream)
-        state, version = await load(self._client, self._key, model, stream)
+        stream = self._touch(stream)
+        state, version = await load(self._scope, model, stream)
         self._check_running()
         self.read_count += 1
         # If two loads disagree, the older version makes the decision run again.
@@ -84,7 +87,7 @@ class Decision:
 
     def require_none(self, filters: Sequence[Filter], match: Match) -> None:
         wanted = self._alternatives(filters, match)
-        if not all(wanted):
+        if everything(self._scope) in wanted:
             raise Invalid("require_none needs a filter, such as tags='name:ada'")
         wanted = list(dict.fromkeys(wanted))
         self.forbidden += wanted
@@ -93,7 +96,8 @@ class Decision:
     def uuid(self) -> UUID:
         self._check_running()
         self._uuid_count += 1
-        return uuid5(_UUID_NAMESPACE, f"{self._key or ''}\0{self._id}\0{self._uuid_count - 1}")
+        key = self._scope.key_name or ""
+        return uuid5(_UUID_NAMESPACE, f"{key}\0{self._id}\0{self._uuid_count - 1}")
 
     def finish(self, result: object) -> None:
         """Checks a decision that has returned."""
@@ -130,12 +134,12 @@ class Decision:
             required.add(alternative)
 
     def append(self, stream: str, events: object) -> None:
-        self._touch(stream)
+        stream = self._touch(stream)
         self.events += encode(self._client.types, stream, events, self._trace)
 
     async def commit(self) -> Receipt:
         if self.forbidden:
-            self._search_key()
+            self._search_scope()
         filters = self._queries | dict.fromkeys(self.forbidden, 0)
         if (count := len(self._versions) + len(filters)) > limits.CONDITIONS_MAX:
             raise Invalid(
@@ -148,7 +152,10 @@ class Decision:
             checks += (b"CHECK", b"STREAM", stream, version)
         for alternative, start in filters.items():
             checks += (b"CHECK", *alternative, b"FROM", start)
-        return await write(self._client, self._key, self._id, checks, self.events)
+        # A query's condition means nothing under another key than that of its search.
+        needs_key = self._queries and tenant_of(self.events[0].stream)
+        scope = self._search_scope() if needs_key else self._scope
+        return await write(scope, self._id, checks, self.events)
 
     async def find_change(self) -> Conflict | None:
         """Reads again. Without a change, all reads were true at the time of the last one."""
@@ -169,35 +176,34 @@ class Decision:
         return None
 
     async def _search(self, filter: Sequence[Word], start: int) -> tuple[list[Any], int]:
-        key = self._search_key()
+        scope = self._search_scope()
         maps: list[Any] = []
         while True:
-            words = ("EREAD", "KEY", key, "FROM", start, *filter, "COUNT", limits.PAGE_EVENTS)
-            page = await self._client.request(words, key)
+            options = ("FROM", start, *filter, "COUNT", limits.PAGE_EVENTS)
+            words = ("EREAD", *scope.write_key(), *options)
+            page = await self._client.request(words, scope.key_name)
             maps += page[b"events"]
             (start,) = page[b"next"].values()
             if not page[b"has_more"]:
                 return maps, start
 
-    def _search_key(self) -> str:
-        if self._key is None and not self._client.is_single:
-            raise Invalid(
-                "query and require_none search one key: "
-                "use a database created with --key-rule single, "
-                "or store.keyed(name) for new streams. Existing streams keep their key, "
-                "and load as empty under another one"
-            )
-        return self._key or "single"  # under that rule, every name gives the same key
+    def _search_scope(self) -> Scope:
+        if self._scope.key_name:
+            return self._scope
+        if not self._client.is_single:
+            raise Invalid(f"query and require_none search one tenant or key. {USE_TENANT}")
+        return Scope(self._client, "single")  # under that rule, every name gives the same key
 
     def _alternatives(self, filters: Sequence[Filter], match: Match) -> list[Alternative]:
         self._check_running()
         check_names(match, Match)
-        return alternatives(self._client.types, filters, match)
+        return alternatives(self._scope, filters, match)
 
-    def _touch(self, stream: str) -> None:
+    def _touch(self, name: str) -> str:
         self._check_running()
-        check_stream(stream)
+        stream = self._scope.id_of(name)
         self.first_stream = self.first_stream or stream
+        return stream
 
     def _check_running(self) -> None:
         if self.is_over:
@@ -205,14 +211,15 @@ class Decision:
 
 
 async def transact(
-    client: Client, key: str | None, decide: Callable[[Decision], object], given_id: str | None
+    scope: Scope, decide: Callable[[Decision], object], given_id: str | None
 ) -> Receipt:
+    client = scope.client
     client.check_open()
     id, trace = write_id(given_id), tracing.current()
     stream = None
     conflicts = 0
     while True:
-        decision = Decision(client, key, id, trace)
+        decision = Decision(scope, id, trace)
         failure = None
         try:
             decision.finish(await client.runtime.invoke(decide, decision))
@@ -229,7 +236,7 @@ async def transact(
             try:
                 return await decision.commit()
             except DuplicateId:
-                if receipt := await written(client, key or stream, id):
+                if receipt := await written(scope, id, stream):
                     return receipt
                 raise
             except Conflict as error:
@@ -241,7 +248,7 @@ async def transact(
                     raise Conflict(message, sequence=error.sequence, already_exists=True) from None
                 conflict = error
         else:
-            if given_id is not None and (receipt := await _earlier_write(client, key, stream, id)):
+            if given_id is not None and (receipt := await _earlier_write(scope, stream, id)):
                 return receipt
             # Several reads can show a state that never existed, such as half of a transfer.
             change = await decision.find_change() if decision.read_count > 1 else None
@@ -260,14 +267,12 @@ async def transact(
         await client.pause(jitter(pause))
 
 
-async def _earlier_write(
-    client: Client, key: str | None, stream: str | None, id: str
-) -> Receipt | None:
+async def _earlier_write(scope: Scope, stream: str | None, id: str) -> Receipt | None:
     try:
-        return await written(client, key or stream, id)
+        return await written(scope, id, stream)
     except Invalid as error:
         # Only the rule `single` has ids without a key. Under other rules, a decision that rejects
         # its input before it names a valid stream must still report its own error.
-        if key is None and error.code == "INVALIDARG":
+        if scope.key_name is None and error.code == "INVALIDARG":
             return None
         raise

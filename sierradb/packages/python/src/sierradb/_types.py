@@ -8,9 +8,7 @@ from . import _json as json
 from ._codec import Codec
 from ._errors import Invalid
 from ._log import Warnings
-
-NOTICE_TYPE = "sierradb.erased"
-NOTICE_PREFIX = f"{NOTICE_TYPE}."
+from ._names import is_server_event
 
 Upgrades = Mapping[str, type | str | tuple[type | str, Callable[[Any], object]]]
 
@@ -76,8 +74,8 @@ class EventTypes:
         """Returns the data of an event under its current type, or None if that is unknown."""
         if decoder := self._plain.get(name):
             return decoder(payload or b"{}")
-        if name == NOTICE_TYPE and stream.startswith(NOTICE_PREFIX):
-            return self._decoders[name](payload) if name in self._decoders else None
+        if is_server_event(stream, name):
+            return self._decoders[name](payload or b"{}") if name in self._decoders else None
         if name in self._upgrades:
             return self._upgrade(name, payload)
         data = self.codec.decode(name, payload)

@@ -16,6 +16,7 @@ from typing import (
 )
 
 from ._errors import Invalid
+from ._names import local_name, tenant_of
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -65,12 +66,23 @@ class Event(Generic[E]):
     erased_ids: tuple[str, ...] = ()
     """The ids of the erased events, if this is an erasure notice."""
 
+    @property
+    def tenant(self) -> str | None:
+        """The tenant of the stream, if it has one."""
+        return tenant_of(self.stream)
+
+    @property
+    def local_stream(self) -> str:
+        """The stream's id without its tenant."""
+        return local_name(self.stream)
+
 
 @dataclass(slots=True)
 class Receipt:
     """Describes a write. `versions` and `sequences` have the last event of each stream.
 
-    Both are empty if a transaction appended nothing.
+    Both are empty if a transaction appended nothing. In the store of a tenant, their keys are the
+    names without that tenant, which `tenant` has instead.
     """
 
     id: str
@@ -79,6 +91,12 @@ class Receipt:
     partition: int | None
     position: str | None
     repeated: bool
+    tenant: str | None = None
+
+
+def sequences_by_id(receipt: Receipt) -> dict[str, int]:
+    prefix = f"@{receipt.tenant}/" if receipt.tenant else ""
+    return {prefix + name: sequence for name, sequence in receipt.sequences.items()}
 
 
 class Model(Generic[S]):

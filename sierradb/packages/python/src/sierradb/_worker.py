@@ -21,6 +21,7 @@ from ._events import FIELDS, Row, decode_row
 from ._group import GroupCommands
 from ._log import log
 from ._runtime import Unfinished
+from ._scope import Scope
 from ._supervisor import Consumer, HandlerTimeout, Supervisor, failure_delay
 from ._tracing import handler_span
 from ._values import Word
@@ -73,7 +74,7 @@ class _GroupConsumer(Consumer):
     async def consume(self) -> None:
         if not self._lease:
             info = await self.worker.request(("EGROUP", "INFO", self._group))
-            GroupCommands(self._client, self._group).check_filter(info[b"filter"])
+            GroupCommands(Scope(self._client), self._group).check_filter(info[b"filter"])
             self._lease = info[b"lease"] / 1000
         block, lease, sent = limits.WORKER_BLOCK_SECONDS, self._lease, time.monotonic()
         whole = ("WHOLE",) if self._in_batches else ()

@@ -9,6 +9,8 @@ from . import _tracing as tracing
 from ._client import Client
 from ._errors import Denied, DuplicateId, Invalid
 from ._events import FIELDS, Encoded, Row, decode_metadata, encode, key_words
+from ._names import local_name
+from ._scope import USE_TENANT, Scope
 from ._types import EventTypes
 from ._values import Expect, Receipt, Word
 
@@ -24,17 +26,17 @@ def write_id(given: str | None) -> str:
 
 
 async def write(
-    client: Client,
-    key: str | None,
+    scope: Scope,
     id: str,
     checks: Sequence[Word],
     events: Sequence[Encoded],
     timeout: float | None = None,
 ) -> Receipt:
+    client = scope.client
     words: list[Word] = [b"EWRITE", id, b"STRICT", b"WITHPOSITION"]
     if client.position:
         words += (b"AFTER", client.position)
-    words += key_words(key)
+    words += scope.write_key()
     words += checks
     for stream, name, payload, metadata, tags in events:
         words += (b"EVENT", stream, name, b"PAYLOAD", payload)
@@ -42,19 +44,19 @@ async def write(
             words += (b"METADATA", metadata)
         for tag in tags:
             words += (b"TAG", tag)
-    reply = await client.request(words, key or events[0].stream, write_id=id, timeout=timeout)
-    return _receipt(client, id, reply)
+    target = scope.key or events[0].stream
+    reply = await client.request(words, target, write_id=id, timeout=timeout)
+    return _receipt(scope, id, reply)
 
 
 async def append(
-    client: Client,
-    key: str | None,
+    scope: Scope,
     stream: str,
     events: object,
     expect: Expect | None,
     id: str | None,
 ) -> Receipt:
-    id = write_id(id)
+    client, stream, id = scope.client, scope.id_of(stream), write_id(id)
     encoded = encode(client.types, stream, events, tracing.current())
     if not encoded:
         raise Invalid("the list of events is empty: append at least one")
@@ -62,13 +64,13 @@ async def append(
         raise Invalid(f"expect must be a version, 'empty' or 'exists', not {expect!r}")
     checks = () if expect is None else (b"CHECK", b"STREAM", stream, expect)
     try:
-        return await write(client, key, id, checks, encoded)
+        return await write(scope, id, checks, encoded)
     except DuplicateId as duplicate:
         # A repeated call usually has another trace context, which the server takes for content.
         try:
-            reply = await _find(client, key or stream, id)
-            if reply and await _has_events(client, key, reply, encoded):
-                return _receipt(client, id, reply)
+            reply = await _find(scope, id, stream)
+            if reply and await _has_events(client, scope.key, reply, encoded):
+                return _receipt(scope, id, reply)
         except Denied:
             duplicate.add_note(
                 "To ignore trace contexts, the user must be able to read the stream."
@@ -76,17 +78,19 @@ async def append(
         raise
 
 
-async def written(client: Client, key: str | None, id: str) -> Receipt | None:
-    reply = await _find(client, key, write_id(id))
-    return _receipt(client, id, reply) if reply else None
+async def written(scope: Scope, id: str, stream: str | None) -> Receipt | None:
+    reply = await _find(scope, write_id(id), None if stream is None else scope.id_of(stream))
+    return _receipt(scope, id, reply) if reply else None
 
 
-async def _find(client: Client, key: str | None, id: str) -> Any:
+async def _find(scope: Scope, id: str, stream: str | None) -> Any:
+    key = scope.write_key() or key_words(stream)
     try:
-        return await client.request(("EWRITTEN", id, *key_words(key), "WITHPOSITION"), key)
+        words = ("EWRITTEN", id, *key, "WITHPOSITION")
+        return await scope.client.request(words, scope.key_name or stream)
     except Invalid as error:
-        if key is None:
-            error.add_note("Unless the key rule is single, pass `stream` or use store.keyed(name).")
+        if not key:
+            error.add_note(f"Pass `stream`, or use the write's tenant. {USE_TENANT}.")
         raise
 
 
@@ -128,13 +132,16 @@ def _is_same(types: EventTypes, stored: Row, event: Encoded) -> bool:
     return data is not None and bool(data == types.decode(event.stream, event.type, event.payload))
 
 
-def _receipt(client: Client, id: str, reply: dict[bytes, Any]) -> Receipt:
+def _receipt(scope: Scope, id: str, reply: dict[bytes, Any]) -> Receipt:
     versions, sequences = {}, {}
     for sequence, event in enumerate(reply[b"events"], reply[b"first_partition_sequence"]):
         stream = event[b"stream_id"].decode()
+        if scope.tenant:
+            stream = local_name(stream)
         versions[stream] = event[b"stream_version"]
         sequences[stream] = sequence
     if position := reply[b"position"]:
         position = position.decode()
-        client.observe(position)
-    return Receipt(id, versions, sequences, reply[b"partition_id"], position, reply[b"repeated"])
+        scope.client.observe(position)
+    partition, repeated = reply[b"partition_id"], reply[b"repeated"]
+    return Receipt(id, versions, sequences, partition, position, repeated, scope.tenant)
