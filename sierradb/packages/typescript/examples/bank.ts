@@ -1,5 +1,5 @@
 // Transfers money between two accounts, and prints their statements. A second run changes nothing.
-// The arguments are the addresses of a database with the key rule `single`.
+// The arguments are the addresses of a database.
 
 import { connect, type Model } from "sierradb";
 
@@ -12,7 +12,7 @@ const account: Model<number, BankEvent> = {
   evolve: (balance, { type, data }) => balance + (type === "Deposited" ? data.amount : -data.amount),
   snapshot: "balance-1",
 };
-const store = await connect<BankEvent>(process.argv.slice(2), { events: ["Deposited", "Withdrawn"] });
+const store = (await connect<BankEvent>(process.argv.slice(2), { events: ["Deposited", "Withdrawn"] })).tenant("bank");
 
 const transfer = (request: string, source: string, target: string, amount: number) =>
   store.transact(async (tx) => {
@@ -23,7 +23,7 @@ const transfer = (request: string, source: string, target: string, amount: numbe
 
 await store.append("account-ada", { type: "Deposited", data: { amount: 100 } }, { id: "open" });
 const statements = await store.group("statements", { prefix: "account-" });
-const worker = statements.start((event) => console.log(event.stream, event.data.amount));
+const worker = statements.start((event) => console.log(event.localStream, event.data.amount));
 await statements.wait(await transfer("transfer-1", "account-ada", "account-bob", 30));
 await worker.stop();
 await store.close();

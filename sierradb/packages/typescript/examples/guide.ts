@@ -3,7 +3,7 @@
 import { Conflict, connect } from "sierradb";
 import { startServer } from "sierradb/testing";
 
-await using server = await startServer({ keyRule: "single" });
+await using server = await startServer();
 const addresses = [server.address];
 
 {
@@ -46,7 +46,7 @@ await using store = await connect<School>(addresses, { events: ["Enrolled", "Reg
 
 async function enrol(course: number, student: number) {
   const tags = `course:${course}`;
-  await store.keyed("school").transact(async (tx) => {
+  await store.tenant("school").transact(async (tx) => {
     const seats = await tx.query({ type: "Enrolled", tags });
     if (seats.some((seat) => seat.data.student === student)) return;
     if (seats.length >= 10) throw new Error("the course is full");
@@ -57,7 +57,7 @@ async function enrol(course: number, student: number) {
 async function register(request: string, user: number, name: string) {
   const tags = `name:${name.toLowerCase()}`;
   try {
-    await store.keyed("users").transact((tx) => {
+    await store.tenant("users").transact((tx) => {
       tx.requireNone({ tags });
       tx.append(`user-${user}`, { type: "Registered", data: { name }, tags });
     }, { id: `register/${request}` });

@@ -40,13 +40,7 @@ export interface RequestOptions {
   use?: Use;
 }
 
-/** A client, and the key of a keyed store. */
-export interface Scope {
-  client: Client;
-  key?: string;
-}
-
-/** The state that a store shares with its keyed stores, readers, groups and workers. */
+/** The state that a store shares with those of keys and tenants, and with its workers. */
 export class Client {
   readonly pool: Pool;
   readonly codec: Codec;

@@ -7,11 +7,10 @@ import { copyPayload } from "./codec.js";
 import { errorType, Invalid } from "./errors.js";
 import { fromJson, toJson, type Doubt } from "./json.js";
 import type { Text } from "./link.js";
+import { isServerEvent } from "./names.js";
 import { Schema } from "./schema.js";
 import type { Codec, ConnectOptions, Schemas } from "./types.js";
 import type { Warnings } from "./warnings.js";
-
-export const NOTICE_TYPE = "sierradb.erased";
 
 interface Upgrade {
   target: string;
@@ -78,7 +77,7 @@ export class EventTypes {
 
   /** Returns the data of the newest type, or undefined for an unknown type. */
   decode(stream: string, stored: string, payload: Buffer): unknown {
-    if (isNotice(stream, stored)) {
+    if (isServerEvent(stream, stored)) {
       const hasData = this.#known ? this.#known.has(stored) : !this.#codec.decode;
       return hasData ? parse(payload) : undefined;
     }
@@ -126,11 +125,6 @@ export class EventTypes {
   #decode(type: string, payload: Buffer, doubt?: Doubt): unknown {
     return this.#codec.decode ? this.#codec.decode(type, payload) : parse(payload, doubt);
   }
-}
-
-/** Permissions protect only the streams of notices. Any writer can use their type. */
-export function isNotice(stream: string, type: string): boolean {
-  return type === NOTICE_TYPE && stream.startsWith(`${NOTICE_TYPE}.`);
 }
 
 function parse(payload: Buffer, doubt?: Doubt): unknown {

@@ -2,13 +2,13 @@
 
 import { check, checkName, isPlain, many } from "./checks.js";
 import { Invalid } from "./errors.js";
-import { isNotice, type EventTypes } from "./event-types.js";
+import type { EventTypes } from "./event-types.js";
 import { fromJson, toJson, type Doubt } from "./json.js";
 import type { Text } from "./link.js";
+import { isServerEvent, localName, NOTICE_TYPE, SNAPSHOT_PREFIX, tenantOf } from "./names.js";
 import type { TraceContext } from "./tracing.js";
 import type { Event, NewEvent, OneOrMany } from "./types.js";
 
-export const SNAPSHOT_PREFIX = "snapshot-";
 export const SNAPSHOT_TYPE = "Snapshot";
 
 export const NAMES = [
@@ -41,7 +41,6 @@ export interface Encoded {
 }
 
 export function encode(types: EventTypes, stream: string, events: OneOrMany<NewEvent>, trace?: TraceContext): Encoded[] {
-  checkName("a stream's name", stream);
   return many(events).map((event) => {
     const type = checkName("an event's type", event?.type);
     const tags = many(event.tags ?? []).map((tag) => checkName("a tag", tag));
@@ -79,7 +78,8 @@ export function decodeRow(types: EventTypes, row: Row): Event {
   const [streamId, name, version, sequence, partition, id, time, metadata, payload, tags] = row;
   const stream = streamId.toString();
   const type = name.toString();
-  const hasIds = isNotice(stream, type);
+  const tenant = tenantOf(stream);
+  const hasIds = type === NOTICE_TYPE && isServerEvent(stream, type);
   const ids = hasIds && decodeMetadata(payload).event_ids;
   return {
     type: hasIds ? type : types.newest(type),
@@ -88,6 +88,8 @@ export function decodeRow(types: EventTypes, row: Row): Event {
     metadata: decodeMetadata(metadata, types.doubtOnRead(type)),
     id: id.toString(),
     stream,
+    tenant: tenant ?? null,
+    localStream: tenant ? localName(stream) : stream,
     version,
     partition,
     sequence,
@@ -110,7 +112,7 @@ export function toRow(map: EventMap): Row {
 }
 
 export function isSnapshot([stream, type]: Row): boolean {
-  return type.toString() === SNAPSHOT_TYPE && stream.toString().startsWith(SNAPSHOT_PREFIX);
+  return type.toString() === SNAPSHOT_TYPE && localName(stream.toString()).startsWith(SNAPSHOT_PREFIX);
 }
 
 function messageOf(error: unknown): string {

@@ -1,7 +1,10 @@
 // Translates filters to the arguments of a command, and matches events as the server does.
 
+import { isDeepStrictEqual } from "node:util";
 import { check, checkOptions, many } from "./checks.js";
-import { NOTICE_TYPE, type EventTypes } from "./event-types.js";
+import type { EventTypes } from "./event-types.js";
+import { ANY_TENANT, localName, NOTICE_PREFIX, NOTICE_TYPE, tenantOf } from "./names.js";
+import { idOf, keyName, type Scope } from "./scope.js";
 import type { Filter, Match } from "./types.js";
 
 const KEYWORDS = { type: "NAME", prefix: "PREFIX", tags: "TAG" };
@@ -12,20 +15,25 @@ export const FILTER = [...MATCH, "anyOf"] as const;
 export type Alternative = Record<(typeof MATCH)[number], string[]>;
 
 /** Widens each type to its family. Other options in the same object are ignored. */
-export function alternatives(types: EventTypes, filter: Filter): Alternative[] {
-  const own = toAlternative(types, filter);
+export function alternatives(scope: Scope, filter: Filter): Alternative[] {
+  const own = toAlternative(scope, filter);
   if (!("anyOf" in filter)) return [own];
-  check(!wordsOf(own).length, "give either anyOf, or the fields type, prefix and tags");
+  check(isEverything(scope, own), "give either anyOf, or the fields type, prefix and tags");
   check(filter.anyOf?.length, "anyOf needs an array of one or more filters: omit it to match all events");
   const found = many(filter.anyOf).map((match) => {
     checkOptions(match, MATCH);
-    return toAlternative(types, match);
+    return toAlternative(scope, match);
   });
-  return found.every((each) => wordsOf(each).length) ? found : [own];
+  return found.some((each) => isEverything(scope, each)) ? [own] : found;
 }
 
-export function filterWords(types: EventTypes, filter: Filter): string[] {
-  return alternatives(types, filter).flatMap((each) => ["OR", ...wordsOf(each)]).slice(1);
+/** Whether an alternative matches all events of a store. */
+export function isEverything(scope: Scope, alternative: Alternative): boolean {
+  return isDeepStrictEqual(alternative, toAlternative(scope, {}));
+}
+
+export function filterWords(scope: Scope, filter: Filter): string[] {
+  return alternatives(scope, filter).flatMap((each) => ["OR", ...wordsOf(each)]).slice(1);
 }
 
 export function wordsOf(alternative: Alternative): string[] {
@@ -35,7 +43,7 @@ export function wordsOf(alternative: Alternative): string[] {
 export function matches({ type, prefix, tags }: Alternative, event: { type: string; stream: string; tags: string[] }): boolean {
   return (
     (!type.length || type.includes(event.type)) &&
-    (!prefix.length || prefix.some((each) => event.stream.startsWith(each))) &&
+    (!prefix.length || prefix.some((each) => hasPrefix(event.stream, each))) &&
     tags.every((tag) => event.tags.includes(tag))
   );
 }
@@ -52,12 +60,18 @@ export function missingType(types: EventTypes, words: string[]): string | undefi
   return lists.flatMap((list) => list.flatMap((type) => types.family(type)).filter((type) => !list.includes(type)))[0];
 }
 
-function toAlternative(types: EventTypes, match: Match): Alternative {
+function hasPrefix(stream: string, prefix: string): boolean {
+  return (prefix.startsWith(ANY_TENANT) && tenantOf(stream) ? ANY_TENANT + localName(stream) : stream).startsWith(prefix);
+}
+
+function toAlternative(scope: Scope, match: Match): Alternative {
+  const { types } = scope.client;
   const type = valuesOf(match, "type").flatMap((each) => types.family(each));
-  const [prefix, tags] = [valuesOf(match, "prefix"), valuesOf(match, "tags")];
+  const [prefix, tags] = [valuesOf(match, "prefix").map((each) => idOf(scope, each, "a prefix")), valuesOf(match, "tags")];
+  if (scope.tenant && !prefix.length) prefix.push(keyName(scope)!);
   const excludesNotices = tags.length || (type.length && !type.includes(NOTICE_TYPE));
-  if (excludesNotices && prefix.some((each) => each.startsWith(`${NOTICE_TYPE}.`))) {
-    const problem = `a filter has the prefix ${NOTICE_TYPE}., but its types or tags exclude erasure notices`;
+  if (excludesNotices && prefix.some((each) => localName(each).startsWith(NOTICE_PREFIX) || each.startsWith(ANY_TENANT + NOTICE_PREFIX))) {
+    const problem = "a filter has a prefix for notices, but its types or tags exclude erasure notices";
     types.warnings.once("notices", "", problem, "give that prefix an alternative of its own in anyOf");
   }
   return { type: [...new Set(type)], prefix, tags };

@@ -1,11 +1,13 @@
 // Creates, inspects and changes consumer groups.
 
-import { check, checkMilliseconds, checkName, checkOptions, isCount, isPlain, isPosition } from "./checks.js";
+import { check, checkMilliseconds, checkOptions, isCount, isPlain, isPosition } from "./checks.js";
 import type { Client } from "./client.js";
 import { Denied, Invalid, NotFound, Parked, WaitTimeout } from "./errors.js";
 import { alternatives, FILTER, filterWords } from "./filter.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
+import { withTenant } from "./names.js";
+import { checkSpansStreams, idOf, type Scope } from "./scope.js";
 import type {
   AnyEvent, DeliveredEvent, Filter, GroupInfo, GroupOptions, GroupSettings, HandlerContext, ParkedStream, Receipt,
   Start, Word, WorkerOptions,
@@ -26,18 +28,21 @@ type ParkedReply = Record<"stream_version" | "partition" | "partition_sequence",
 export class Group<E extends AnyEvent = AnyEvent> {
   readonly name: string;
   readonly #client: Client;
+  readonly #scope: Scope;
 
-  private constructor(client: Client, name: string) {
-    this.name = checkName("a group's name", name);
-    this.#client = client;
+  private constructor(scope: Scope, name: string) {
+    checkSpansStreams(scope);
+    this.name = idOf(scope, name, "a group's name");
+    this.#client = scope.client;
+    this.#scope = scope;
   }
 
   /** @internal */
-  static async open<E extends AnyEvent>(client: Client, name: string, options: Filter & GroupOptions): Promise<Group<E>> {
+  static async open<E extends AnyEvent>(scope: Scope, name: string, options: Filter & GroupOptions): Promise<Group<E>> {
     checkOptions(options, [...FILTER, ...SETTINGS, "start", "lanes"]);
-    const group = new Group<E>(client, name);
+    const group = new Group<E>(scope, name);
     const settings = settingWords({ ...options, tries: options.tries ?? undefined, revisit: options.revisit ?? undefined });
-    const words = [...startWords(options.start ?? "earliest"), ...settings, ...filterWords(client.types, options)];
+    const words = [...startWords(options.start ?? "earliest"), ...settings, ...filterWords(scope, options)];
     if (Object.values(options).every((value) => value === undefined)) {
       try {
         await group.info();
@@ -52,7 +57,7 @@ export class Group<E extends AnyEvent = AnyEvent> {
     } catch (error) {
       if (error instanceof Invalid && error.message.includes("exists with other arguments")) {
         const isWidened = /differs in .*\b(NAME|OR)\b/.test(error.message) &&
-          alternatives(client.types, options).some(({ type }) => type.some((each) => client.types.family(each).length > 1));
+          alternatives(scope, options).some(({ type }) => type.some((each) => scope.client.types.family(each).length > 1));
         const hint = isWidened
           ? `With \`upgrades\`, a filter has both the old and the new types. To widen the existing one, ${WIDEN}`
           : "In this package, call group.update for settings, or group.seek for the filter, start or lanes";
@@ -80,8 +85,9 @@ export class Group<E extends AnyEvent = AnyEvent> {
     check(isPlain(receipt?.sequences), "wait needs a receipt: await the write, and pass its result");
     let stream = "";
     const hasHandled = async (): Promise<boolean> => {
-      for (stream of Object.keys(receipt.sequences)) {
-        if (!(await this.#waitFor(wait, stream, receipt.partition!, receipt.sequences[stream]!))) return false;
+      for (const [name, sequence] of Object.entries(receipt.sequences)) {
+        stream = withTenant(receipt.tenant, name);
+        if (!(await this.#waitFor(wait, stream, receipt.partition!, sequence))) return false;
       }
       return true;
     };
@@ -122,7 +128,7 @@ export class Group<E extends AnyEvent = AnyEvent> {
    */
   async seek(to: Start | "current" | "pending", options: Filter & { lanes?: number } = {}): Promise<void> {
     checkOptions(options, [...FILTER, "lanes"]);
-    const filter = filterWords(this.#client.types, options);
+    const filter = FILTER.some((name) => name in options) ? filterWords(this.#scope, options) : [];
     if (options.anyOf && !filter.length) filter.push("ALL");
     const rest = [...settingWords(options), ...filter];
     for (let attempt = 1; ; attempt++) {
@@ -152,7 +158,7 @@ export class Group<E extends AnyEvent = AnyEvent> {
       check(!skip.length, "start is a version of one stream: name that stream too");
       return this.#send("RETRY");
     }
-    checkName("a stream's name", stream);
+    stream = idOf(this.#scope, stream);
     const partitions = (await this.parked()).filter((each) => each.stream === stream).map((each) => each.partition);
     check(!skip.length || partitions.length < 2, `'${stream}' is parked in partitions ${partitions}: use EGROUP RETRY`);
     let count = 0;

@@ -1,6 +1,7 @@
 // The limits and intervals of the client. The manual's page on Store lists them too.
 
 export const SERVER_VERSION_MIN = "0.8.0";
+export const TENANTS_VERSION_MIN = "0.9.0";
 
 // A request is not retried after this time. One attempt gets a third of it, which by default is
 // longer than the 8 s for which a server waits for a commit.

@@ -160,8 +160,7 @@ function fromReply(reply: string): Error {
   if (code === "TIMEOUT") return new OutcomeUnknown(text, { code });
   if (/^(NOAUTH|WRONGPASS|NOPERM)$/.test(code)) return new Denied(text, { code });
   if (code === "INVALIDARG" && text.includes("have different keys, but a write")) {
-    const advice = "Choose single if one write must span streams and one leader is enough, and otherwise the default";
-    return new Invalid(`${text}. ${advice}. The rule is permanent: see sierradb/docs/guide/keys.md`, { code });
+    return new Invalid(`${text}. If you have no tenants, use one: call store.tenant(name)`, { code });
   }
   if (code === "INVALIDARG" && /^the position \w+ is beyond the events/.test(text)) {
     return new DatabaseChanged(`${text}. Rebuild what was derived from the events, and connect again`, { code });

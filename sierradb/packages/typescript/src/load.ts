@@ -3,14 +3,15 @@
 // A snapshot is used only if the stream has its event id at its version, or is trimmed exactly up to
 // and including that event.
 
-import { check, checkName } from "./checks.js";
-import type { Scope } from "./client.js";
+import { check } from "./checks.js";
 import { Denied, Invalid, Removed } from "./errors.js";
 import { decodeData } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
+import { SNAPSHOT_PREFIX, snapshotStream } from "./names.js";
 import { scan } from "./scan.js";
-import { otherScope, Snapshots, type Snapshot } from "./snapshots.js";
+import { idOf, type Scope } from "./scope.js";
+import { mayHaveOldSnapshots, otherScope, Snapshots, type Snapshot } from "./snapshots.js";
 import type { AnyEvent, Loaded, Model } from "./types.js";
 
 // Versions have no gaps, and each reply counts its trimmed events, so rows need no version.
@@ -18,8 +19,8 @@ const FIELDS = ["event_name", "payload"];
 const FIELDS_WITH_ID = [...FIELDS, "event_id"];
 const OR_READ = "or use read to get the remaining events";
 
-export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
-  checkName("a stream's name", stream);
+export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, name: string): Promise<Loaded<S>> {
+  const stream = idOf(scope, name);
   const isModel = typeof model?.initial === "function" && typeof model.evolve === "function";
   check(isModel, "a model needs the functions initial and evolve");
   check(model.erased === undefined || typeof model.erased === "function", "erased of a model must be a function");
@@ -29,22 +30,24 @@ export async function load<S, E extends AnyEvent>(scope: Scope, model: Model<S, 
     warnings.once("events", "", problem, "list the known types in `events` of connect, so that another one fails the load");
   }
   try {
-    return await loadIn(scope, model, stream);
+    return await loadIn(scope, model, stream, snapshotStream(stream));
   } catch (error) {
-    // Only a trim justifies the search under the other key, which most loads would not need.
+    // Only a trim justifies the search in another place, which most loads would not need.
     const hasTrim = error instanceof Removed && (error.isTrimmed || model.erased !== undefined);
-    const other = hasTrim && model.snapshot !== undefined && otherScope(scope, stream);
-    if (!other) throw error;
-    const loaded = await loadIn(other, model, stream);
+    if (!hasTrim || model.snapshot === undefined) throw error;
+    const other = otherScope(scope, stream);
+    if (!other && !(await mayHaveOldSnapshots(scope, stream, "ESCAN"))) throw error;
+    const loaded = await loadIn(other ?? { ...scope, tenant: undefined }, model, stream, SNAPSHOT_PREFIX + stream);
     if (loaded.version === "empty") throw error; // The stream has a third key.
     return loaded;
   }
 }
 
-async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string): Promise<Loaded<S>> {
+/** `saved` is the stream of the snapshots. */
+async function loadIn<S, E extends AnyEvent>(scope: Scope, model: Model<S, E>, stream: string, saved: string): Promise<Loaded<S>> {
   const { warnings } = scope.client;
   const name = model.snapshot;
-  const opened = name === undefined ? undefined : await Snapshots.open<S>(scope, stream, name, model.erased !== undefined);
+  const opened = name === undefined ? undefined : await Snapshots.open<S>(scope, stream, saved, name, model.erased !== undefined);
   const [snapshots, denied] = opened instanceof Denied ? [undefined, opened] : [opened];
   const newest = snapshots?.newest;
   const isOutdated = newest && newest.schema !== snapshots.schema;

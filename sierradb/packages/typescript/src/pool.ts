@@ -48,6 +48,8 @@ interface Queue {
 }
 
 export class Pool {
+  /** Whether a node has reported a release with tenants. */
+  hasTenants = false;
   readonly router: Router;
   readonly probes = new Probes((silentPeer) => this.#probeAll(silentPeer));
   /** The connection that was used last is at the end. */
@@ -194,8 +196,8 @@ export class Pool {
     try {
       link.watch(Math.min(timeout, this.attemptTimeout));
       const { server, version, database_id } = await link.open();
-      const isOld = `${version}`.localeCompare(limits.SERVER_VERSION_MIN, "en", { numeric: true }) < 0;
-      if (`${server}` !== "sierradb" || isOld || !database_id) {
+      const isBefore = (other: string) => `${version}`.localeCompare(other, "en", { numeric: true }) < 0;
+      if (`${server}` !== "sierradb" || isBefore(limits.SERVER_VERSION_MIN) || !database_id) {
         throw new Unsupported(
           `${address.name} runs ${server} ${version}, but this package needs SierraDB ` +
             `${limits.SERVER_VERSION_MIN} or later: check the address, or upgrade the server`,
@@ -208,6 +210,7 @@ export class Pool {
             "or after a restore rebuild what was derived from the events and connect again",
         );
       }
+      this.hasTenants ||= !isBefore(limits.TENANTS_VERSION_MIN);
       this.probes.record(link);
       return link;
     } catch (error) {

@@ -10,6 +10,8 @@ import { decodeMaps, isSnapshot, toRow, type EventMap, type Page } from "./event
 import { FILTER, filterWords } from "./filter.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
+import { withTenant } from "./names.js";
+import { checkSpansStreams, type Scope } from "./scope.js";
 import { until } from "./signals.js";
 import { HandlerTimeout, Supervisor } from "./supervisor.js";
 import type { AnyEvent, Commit, Filter, Mark, OrderedEvent, ProjectionOptions, Receipt, Word } from "./types.js";
@@ -31,10 +33,11 @@ export class Projection<E extends AnyEvent = AnyEvent, M extends Mark = Mark> {
   readonly #source: Source;
 
   /** @internal */
-  constructor(client: Client, options: Filter & ProjectionOptions<M>) {
+  constructor(scope: Scope, options: Filter & ProjectionOptions<M>) {
     checkOptions(options, [...FILTER, "position"]);
     checkCallback("position", options.position);
-    this.#source = { client, filter: filterWords(client.types, options), position: options.position };
+    checkSpansStreams(scope);
+    this.#source = { client: scope.client, filter: filterWords(scope, options), position: options.position };
   }
 
   /** Passes the events after the mark to `commit` in the background, in pages that never split a transaction. */
@@ -52,7 +55,7 @@ export class Projection<E extends AnyEvent = AnyEvent, M extends Mark = Mark> {
     check(isReceipt ? isPlain(target?.sequences) : target === "latest" || isPosition(target), "wait needs a receipt, a position or 'latest'");
     const { client, position: readMark } = this.#source;
     const wait = new Wait(client, options);
-    let [stream] = isReceipt ? Object.keys(target.sequences) : [""];
+    let [stream] = isReceipt ? Object.keys(target.sequences).map((name) => withTenant(target.tenant, name)) : [""];
     if (stream === undefined) return;
     let cause: unknown;
 

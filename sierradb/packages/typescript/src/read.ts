@@ -3,14 +3,15 @@
 // A read advances only after it has decoded a page, so it can be continued after an error.
 // A generator would end silently instead.
 
-import { check, checkName, checkOptions, isCount, isPosition } from "./checks.js";
-import type { Client, Scope } from "./client.js";
+import { check, checkOptions, isCount, isPosition } from "./checks.js";
+import type { Client } from "./client.js";
 import { Unavailable } from "./errors.js";
 import { decodeMaps, decodeRow, NAMES, type EventMap, type Page, type Row } from "./events.js";
 import { FILTER, filterWords } from "./filter.js";
 import { BLOCK_MS, PAGE_EVENTS, POLL_MS } from "./limits.js";
 import type { Text } from "./link.js";
 import { isHidden, scan, streamKey } from "./scan.js";
+import { checkSpansStreams, idOf, type Scope } from "./scope.js";
 import type { Event, Filter, OrderedEvent, ReadOptions, Word } from "./types.js";
 
 const OPTIONS = ["backward", "follow", "signal"] as const;
@@ -83,8 +84,8 @@ export class Reader<T> implements AsyncIterableIterator<T> {
 }
 
 /** @internal */
-export function read(scope: Scope, stream: string, options: ReadOptions & { start?: number }): Reader<Event> {
-  checkName("a stream's name", stream);
+export function read(scope: Scope, name: string, options: ReadOptions & { start?: number }): Reader<Event> {
+  const stream = idOf(scope, name);
   checkOptions(options, ["start", ...OPTIONS]);
   const { start, backward, follow, signal } = options;
   check(start === undefined || isCount(start), "start must be a version");
@@ -97,7 +98,7 @@ export function read(scope: Scope, stream: string, options: ReadOptions & { star
     // EREAD would not wait for a stream that has another key.
     if (key && !partitionKey) {
       const found = await streamKey(client, key, stream, signal);
-      if (found && (client.layout.isSingle || found === client.layout.keyUuid(key))) partitionKey = ["PARTITION_KEY", found];
+      if (found === client.layout.keyUuid(key)) partitionKey = ["PARTITION_KEY", found];
     }
     if (!partitionKey || EREAD_KEYWORD.test(stream)) return client.pause(POLL_MS, signal);
     const words = ["EREAD", "STREAMS", stream, ...partitionKey, "FROM", next, "COUNT", 1, "BLOCK", BLOCK_MS];
@@ -123,11 +124,13 @@ export function read(scope: Scope, stream: string, options: ReadOptions & { star
 }
 
 /** @internal */
-export function readAll(client: Client, options: Filter & ReadOptions & { after?: string }): Reader<OrderedEvent> {
+export function readAll(scope: Scope, options: Filter & ReadOptions & { after?: string }): Reader<OrderedEvent> {
   checkOptions(options, [...FILTER, "after", ...OPTIONS]);
+  checkSpansStreams(scope);
+  const { client } = scope;
   const { after, backward, signal } = options;
   check((after ?? "latest") === "latest" || isPosition(after), "after must be the position of an event or 'latest'");
-  const filter = filterWords(client.types, options);
+  const filter = filterWords(scope, options);
   const rest = ["ORDERED", "WITHPOSITION", backward ? "REV" : "WHOLE", ...filter, "COUNT", PAGE_EVENTS];
   let cursor: Word = after ?? (backward ? "LATEST" : 0);
 

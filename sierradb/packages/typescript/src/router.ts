@@ -4,9 +4,9 @@ import { hash } from "node:crypto";
 import type { Address } from "./address.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
+import { tenantOf } from "./names.js";
 
 const KEY_NAMESPACE = Buffer.from("219bd637e27953e99e2beabe5d9120cc", "hex");
-const TENANT = /^@([\w.-]{1,64})\//;
 const TENANT_MARK = "\0"; // No name contains it.
 // Every hash reuses this buffer. It cuts off only names that the server refuses.
 const hashInput = Buffer.concat([KEY_NAMESPACE, Buffer.alloc(limits.STREAM_BYTES_MAX)]);
@@ -37,14 +37,13 @@ export class Layout {
   }
 
   bucket(target: Target): number | undefined {
-    if (this.isSingle) return this.#bucketOfKey("");
-    if (typeof target !== "string") return typeof target === "number" ? target % this.reply.num_buckets : undefined;
-    return this.#bucketOfKey(this.keyText(target));
+    if (typeof target === "number") return target % this.reply.num_buckets;
+    return typeof target === "string" || this.isSingle ? this.#bucketOfKey(this.keyText(target ?? "")) : undefined;
   }
 
   /** Returns the part of a name that decides its key. */
   keyText(name: string): string {
-    const tenant = TENANT.exec(name)?.[1];
+    const tenant = tenantOf(name);
     if (tenant) return TENANT_MARK + tenant;
     if (this.isSingle) return "";
     return (this.#rule === "braces" && /^[^{]*\{([^}]+)\}/.exec(name)?.[1]) || name;

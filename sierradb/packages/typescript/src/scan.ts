@@ -3,17 +3,18 @@
 // The server uses a key only to choose a partition, in which it can find the stream under another key. A keyed store
 // must see such a stream as empty, as it does if the two keys have different partitions.
 
-import { keyWords, type Client, type Scope } from "./client.js";
+import { keyWords, type Client } from "./client.js";
 import { Denied } from "./errors.js";
 import type { Page } from "./events.js";
 import type { Text } from "./link.js";
+import type { Scope } from "./scope.js";
 import type { Word } from "./types.js";
 
 /** Sends `ESCAN` with `options`, which begin with the range. */
 export async function scan<R extends unknown[]>(
   { client, key }: Scope, stream: string, options: Word[], fields: readonly string[], signal?: AbortSignal,
 ): Promise<Page<R>> {
-  const isChecked = key !== undefined && !client.layout.isSingle;
+  const isChecked = key !== undefined;
   const names = isChecked ? [...fields, "partition_key"] : fields;
   const words = ["ESCAN", stream, ...options, ...keyWords(key), "FIELDS", names.length, ...names];
   const page = await client.request<Page<R>>(words, { target: key ?? stream, signal });
@@ -33,7 +34,7 @@ export async function scan<R extends unknown[]>(
 
 /** Returns whether a stream that the server has found belongs to another key. */
 export async function isHidden(scope: Scope, stream: string): Promise<boolean> {
-  if (scope.key === undefined || scope.client.layout.isSingle) return false;
+  if (scope.key === undefined) return false;
   const page = await scan(scope, stream, [0, "+", "COUNT", 1], []);
   return !page.events.length && !page.trimmed;
 }

@@ -3,13 +3,14 @@
 // If a model can apply erased events, any erasure may change its state. So its stored schema names the last erasure
 // notice of the stream's key, and a snapshot with another one is outdated.
 
-import { debug, keyWords, type Scope } from "./client.js";
+import { debug, keyWords } from "./client.js";
 import { decodeState, encodeState } from "./codec.js";
 import { Conflict, Denied, Invalid } from "./errors.js";
-import { NOTICE_TYPE } from "./event-types.js";
-import { SNAPSHOT_PREFIX, SNAPSHOT_TYPE, type Page } from "./events.js";
+import { SNAPSHOT_TYPE, type Page } from "./events.js";
 import * as limits from "./limits.js";
 import type { Text } from "./link.js";
+import { NOTICE_PREFIX, SNAPSHOT_PREFIX, snapshotStream, tenantOf, withTenant } from "./names.js";
+import type { Scope } from "./scope.js";
 import type { Version, Word } from "./types.js";
 import { write, writeId } from "./write.js";
 
@@ -35,21 +36,22 @@ export class Snapshots<S> {
   #version: Version = "empty";
 
   private constructor(
-    private scope: Scope, private readonly source: string,
+    private scope: Scope, private readonly source: string, stream: string,
     private readonly name: string, private readonly followsErasures: boolean,
   ) {
-    this.#stream = SNAPSHOT_PREFIX + source;
+    this.#stream = stream;
+    if (tenantOf(stream)) this.scope = { ...scope, key: undefined };
     this.schema = name;
   }
 
   /** Returns undefined if the stream cannot have snapshots, and the refusal if the user may not use them. */
   static async open<S>(
-    scope: Scope, stream: string, name: string, followsErasures: boolean,
+    scope: Scope, source: string, stream: string, name: string, followsErasures: boolean,
   ): Promise<Snapshots<S> | Denied | undefined> {
-    if (Buffer.byteLength(SNAPSHOT_PREFIX + stream) > limits.STREAM_BYTES_MAX) return undefined;
-    const snapshots = new Snapshots<S>(scope, stream, name, followsErasures);
+    if (Buffer.byteLength(stream) > limits.STREAM_BYTES_MAX) return undefined;
+    const snapshots = new Snapshots<S>(scope, source, stream, name, followsErasures);
     try {
-      if (followsErasures && !(await snapshots.#readLastErasure(stream))) return undefined;
+      if (followsErasures && !(await snapshots.#readLastErasure(scope, source))) return undefined;
       await snapshots.#readNewest();
       return snapshots;
     } catch (error) {
@@ -79,27 +81,29 @@ export class Snapshots<S> {
         return send(other);
       });
     } catch (error) {
-      // It is normal that another load is faster, or that the user may only read.
-      if (error instanceof Conflict || error instanceof Denied) debug("failed to save a snapshot: %s", error.message);
+      // It is normal that another load is faster, that the user may only read, or that the tenant is closed.
+      const isClosed = error instanceof Invalid && error.message.includes("is closed for writes");
+      if (error instanceof Conflict || error instanceof Denied || isClosed) debug("failed to save a snapshot: %s", error.message);
       else client.logger.warn(problem, error);
     }
   }
 
   /** Returns false if the stream is empty. */
-  async #readLastErasure(stream: string): Promise<boolean> {
-    const { client, key } = this.scope;
+  async #readLastErasure({ client, key }: Scope, stream: string): Promise<boolean> {
     const options = { target: key ?? stream };
     try {
       const info = await client.request<StreamInfo>(["ESINFO", stream, ...keyWords(key)], options);
       if (!info) return false;
-      const words = ["ESINFO", `${NOTICE_TYPE}.${info.partition_key}`, "PARTITION_KEY", info.partition_key];
+      const [found, tenant] = [`${info.partition_key}`, tenantOf(stream)];
+      const isInTenant = tenant && found === client.layout.keyUuid(stream);
+      const words = ["ESINFO", isInTenant ? withTenant(tenant, NOTICE_PREFIX + found) : NOTICE_PREFIX + found, "PARTITION_KEY", found];
       const notices = await client.request<StreamInfo>(words, options);
       if (notices) this.schema += `${AFTER_ERASURE}${notices.last_event_id ?? notices.stream_version}`;
       return true;
     } catch (error) {
       if (!(error instanceof Denied)) throw error;
       const problem = `the model '${this.name}' loads without snapshots, because it may not look for erasures`;
-      client.warnings.once("esinfo", this.name, problem, `allow the user ESINFO, also on the streams ${NOTICE_TYPE}.*`);
+      client.warnings.once("esinfo", this.name, problem, `allow the user ESINFO, also on the streams ${NOTICE_PREFIX}*`);
       throw error;
     }
   }
@@ -153,8 +157,30 @@ export class Snapshots<S> {
  */
 export function otherScope(scope: Scope, stream: string): Scope | undefined {
   const { client, key } = scope;
-  const [own, events, snapshots] = [key ?? stream, stream, SNAPSHOT_PREFIX + stream].map((it) => client.layout.keyText(it));
+  const [own, events, snapshots] = [key ?? stream, stream, snapshotStream(stream)].map((it) => client.layout.keyText(it));
   return own === events && events !== snapshots ? { client, key: key === undefined ? stream : undefined } : undefined;
+}
+
+/**
+ * Whether to send `command` for the snapshots that 0.8.0 kept outside a stream's tenant. A user who is limited to the
+ * tenant would only get a denial, which the server logs. That is worth it if the stream's key shows that it is older
+ * than tenants.
+ */
+export async function mayHaveOldSnapshots({ client, key }: Scope, stream: string, ...command: string[]): Promise<boolean> {
+  const old = SNAPSHOT_PREFIX + stream;
+  if (!tenantOf(stream) || Buffer.byteLength(old) > limits.STREAM_BYTES_MAX) return false;
+  const maySend = async (words: string[]): Promise<boolean> => {
+    try {
+      return `${await client.request<Text>(["ACL", "DRYRUN", client.pool.addresses[0]!.username || "default", ...words])}` === "OK";
+    } catch (error) {
+      if (error instanceof Denied) return true; // This address has another user.
+      throw error;
+    }
+  };
+  if (await maySend([...command, old])) return true;
+  const words = ["ESINFO", stream, ...keyWords(key)];
+  const info = (await maySend(words)) && (await client.request<StreamInfo>(words, { target: key ?? stream }));
+  return !!info && `${info.partition_key}` !== client.layout.keyUuid(stream);
 }
 
 function isEmpty(page: Page<Row>): boolean {

@@ -1,13 +1,14 @@
 // The entry point of the API.
 
 import { call } from "./call.js";
-import { checkName, checkOptions, stopTimeout } from "./checks.js";
-import { Client, type Scope } from "./client.js";
-import { erase } from "./erase.js";
+import { checkOptions, stopTimeout } from "./checks.js";
+import { Client } from "./client.js";
+import { erase, eraseTenant } from "./erase.js";
 import { Group } from "./group.js";
 import { load } from "./load.js";
 import { Projection } from "./projection.js";
 import { read, readAll, type Reader } from "./read.js";
+import { idOf, keyedScope, tenantScope, type Scope } from "./scope.js";
 import { transact } from "./transact.js";
 import type {
   AnyEvent, AppendOptions, ConnectOptions, Event, EventOf, Filter, GroupOptions, InputOf, Loaded, Mark, Model, NewEvent,
@@ -48,9 +49,17 @@ export class Store<E extends AnyEvent = AnyEvent, N extends AnyEvent = E> implem
     return this.#scope.client.pool.databaseId;
   }
 
+  /**
+   * Returns a store that reaches only this tenant, and puts `@name/` before all names. It shares the connections.
+   * Null and undefined throw `Invalid`, so that no write misses its tenant.
+   */
+  tenant(name: string | null | undefined): Store<E, N> {
+    return new Store(tenantScope(this.#scope, name ?? null));
+  }
+
   /** Returns a store whose streams all have this key. It shares the connections. */
   keyed(key: string): Store<E, N> {
-    return new Store({ client: this.#scope.client, key: checkName("a key", key) });
+    return new Store(keyedScope(this.#scope, key));
   }
 
   /** Stores an event or an array of events atomically, and at most once for each `id`. */
@@ -76,31 +85,31 @@ export class Store<E extends AnyEvent = AnyEvent, N extends AnyEvent = E> implem
     return read(this.#scope, stream, options) as Reader<Event<E>>;
   }
 
-  /** Iterates over the events of all keys in one order, after a position or "latest". */
+  /** Iterates over the events of all streams in one order, after a position or "latest". */
   readAll<T extends E["type"] = E["type"]>(
     options: Filter<E, T> & ReadOptions & { after?: string } = {},
   ): Reader<OrderedEvent<OfType<E, T>>> {
-    return readAll(this.#scope.client, options) as Reader<OrderedEvent<OfType<E, T>>>;
+    return readAll(this.#scope, options) as Reader<OrderedEvent<OfType<E, T>>>;
   }
 
-  /** Finds a write. Name one of its streams, unless the store has only one key. */
+  /** Finds a write. Name one of its streams, unless the store has a tenant or one key. */
   async written(id: string, options: { stream?: string } = {}): Promise<Receipt | undefined> {
     checkOptions(options, ["stream"]);
-    return written(this.#scope.client, this.#scope.key ?? options.stream, id);
+    return written(this.#scope, id, options.stream === undefined ? undefined : idOf(this.#scope, options.stream));
   }
 
   /** Creates a consumer group, or opens it if it has these options. Without options, it opens any group. */
   group<T extends E["type"] = E["type"]>(
     name: string, options: Filter<E, T> & GroupOptions = {},
   ): Promise<Group<OfType<E, T>>> {
-    return Group.open(this.#scope.client, name, options);
+    return Group.open(this.#scope, name, options);
   }
 
   /** Describes a read model of the matching events, whose mark `position` reads. It sends nothing. */
   projection<T extends E["type"] = E["type"], M extends Mark = Mark>(
     options: Filter<E, T> & ProjectionOptions<M>,
   ): Projection<OfType<E, T>, M> {
-    return new Projection(this.#scope.client, options);
+    return new Projection(this.#scope, options);
   }
 
   /** Permanently erases the content of a stream and of its snapshots on all nodes. */
@@ -108,12 +117,17 @@ export class Store<E extends AnyEvent = AnyEvent, N extends AnyEvent = E> implem
     return erase(this.#scope, stream, options);
   }
 
+  /** Closes a tenant for writes, and permanently erases the content of all of its streams. */
+  eraseTenant(name: string, options: { reason?: string } = {}): Promise<void> {
+    return eraseTenant(this.#scope, name, options);
+  }
+
   /** Sends any other command once. In the reply, maps are objects, and strings that are not UTF-8 are buffers. */
   call<T = unknown>(...words: Word[]): Promise<T> {
     return call(this.#scope.client, words) as Promise<T>;
   }
 
-  /** Stops workers within `timeout`, ends waiting reads and closes the connections, also of keyed stores. */
+  /** Stops workers within `timeout`, ends waiting reads and closes the connections, for all tenants and keys. */
   async close(options: { timeout?: number } = {}): Promise<void> {
     return this.#scope.client.close(stopTimeout(options));
   }

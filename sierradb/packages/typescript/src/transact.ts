@@ -1,14 +1,16 @@
 // Runs a decision, and stores its events only if everything that it has read is unchanged.
 
 import { createHash } from "node:crypto";
-import { check, checkCallback, checkName, checkOptions, many } from "./checks.js";
-import { backoff, jitter, keyWords, type Scope } from "./client.js";
+import { check, checkCallback, checkOptions, many } from "./checks.js";
+import { backoff, jitter, keyWords } from "./client.js";
 import { Closed, Conflict, DatabaseChanged, DuplicateId, Invalid, Unavailable } from "./errors.js";
 import { decodeMaps, encode, type Encoded, type EventMap, type Page } from "./events.js";
-import { alternatives, FILTER, filterWords, matches, wordsOf, type Alternative } from "./filter.js";
+import { alternatives, FILTER, filterWords, isEverything, matches, wordsOf, type Alternative } from "./filter.js";
 import * as limits from "./limits.js";
 import { load } from "./load.js";
+import { tenantOf } from "./names.js";
 import { isHidden } from "./scan.js";
+import { idOf, keyName, USE_TENANT, writeKey, type Scope } from "./scope.js";
 import { currentTrace, type TraceContext } from "./tracing.js";
 import type { AnyEvent, Event, Filter, Model, NewEvent, OneOrMany, Receipt, Transaction, Version } from "./types.js";
 import { write, writeId, written } from "./write.js";
@@ -20,22 +22,22 @@ export async function transact<E extends AnyEvent, N extends AnyEvent>(
 ): Promise<Receipt> {
   checkOptions(options, ["id"]);
   checkCallback("decide", decide);
-  const { client, key } = scope;
+  const { client } = scope;
   client.pool.checkOpen();
   const id = writeId(options.id);
   const trace = currentTrace();
-  let idKey = key;
+  let stream: string | undefined;
   for (let run = 1; ; run++) {
     const decision = new Decision(scope, id, trace);
     const failure = await decision.run(decide);
     // All streams of a write have the same key, so any of them finds its id.
-    idKey = key ?? decision.firstStream ?? idKey;
+    stream = decision.firstStream ?? stream;
     let conflict;
     if (!failure && decision.events.length) {
       try {
         return await decision.commit();
       } catch (error) {
-        const receipt = error instanceof DuplicateId && (await written(client, idKey, id));
+        const receipt = error instanceof DuplicateId && (await written(scope, id, stream));
         if (receipt) return receipt;
         if (!(error instanceof Conflict)) throw error;
         // With unchanged reads, another run would break requireNone again.
@@ -47,12 +49,12 @@ export async function transact<E extends AnyEvent, N extends AnyEvent>(
       }
     } else {
       try {
-        const receipt = options.id !== undefined && (await written(client, idKey, id));
+        const receipt = options.id !== undefined && (await written(scope, id, stream));
         if (receipt) return receipt;
       } catch (error) {
         // Only the rule `single` has ids without a key. Under other rules, a decision that rejects
         // its input before it names a valid stream must still report its own error.
-        if (key !== undefined || !(error instanceof Invalid && error.code === "INVALIDARG")) throw error;
+        if (keyName(scope) || !(error instanceof Invalid && error.code === "INVALIDARG")) throw error;
       }
       // Several reads can show a state that never existed, such as half of a transfer.
       conflict = decision.readCount > 1 && (await decision.findChange());
@@ -97,11 +99,7 @@ class Decision {
     let result;
     try {
       result = await decide({
-        load: (model, stream) => {
-          const state = this.#load(model, stream, this.#loads.get(stream));
-          this.#loads.set(stream, state);
-          return this.#track(state);
-        },
+        load: (model, stream) => this.#track(this.#loadInTurn(model, stream)),
         query: (filter = {}) => this.#track(this.#query(filter)) as Promise<never[]>,
         requireNone: (filter) => this.#requireNone(filter),
         append: (stream, events) => this.#append(stream, events),
@@ -136,7 +134,7 @@ class Decision {
   }
 
   async commit(): Promise<Receipt> {
-    if (this.forbidden.size) this.#searchKey();
+    if (this.forbidden.size) this.#searchScope();
     const conditions = new Map([...this.#queries, ...this.forbidden]);
     const count = this.#versions.size + conditions.size;
     if (count > limits.CONDITIONS_MAX) {
@@ -146,7 +144,9 @@ class Decision {
       );
     }
     const checks = [...conditions.values()].flatMap(({ words, start }) => ["CHECK", ...words, "FROM", start]);
-    return write(this.scope, { id: this.id, expected: this.#versions, checks, events: this.events });
+    // A query's condition means nothing under another key than that of its search.
+    const scope = this.#queries.size && tenantOf(this.events[0]!.stream) ? this.#searchScope() : this.scope;
+    return write(scope, { id: this.id, expected: this.#versions, checks, events: this.events });
   }
 
   /** Reads again. Without a change, all reads were true at the time of the last one. */
@@ -167,8 +167,19 @@ class Decision {
     return undefined;
   }
 
+  #loadInTurn<S, E extends AnyEvent>(model: Model<S, E>, name: string): Promise<S> {
+    let stream;
+    try {
+      stream = this.#touch(name);
+    } catch (error) {
+      return Promise.reject(error);
+    }
+    const state = this.#load(model, stream, this.#loads.get(stream));
+    this.#loads.set(stream, state);
+    return state;
+  }
+
   async #load<S, E extends AnyEvent>(model: Model<S, E>, stream: string, previous?: Promise<unknown>): Promise<S> {
-    this.#touch(stream);
     // Loads of one stream take turns, so that each sees what was appended right after the one before it.
     if (previous) await Promise.allSettled([previous]);
     const { state, version } = await load(this.scope, model, stream);
@@ -196,7 +207,7 @@ class Decision {
       const problem = `tx.query leaves out an event of type ${own.type} that the transaction has appended`;
       warnings.once("query", own.type, problem, "query before append, or add the new events to the result yourself");
     }
-    const { maps, next } = await this.#search({ words: filterWords(types, filter), start: 0 });
+    const { maps, next } = await this.#search({ words: filterWords(this.scope, filter), start: 0 });
     const events = decodeMaps(types, maps);
     this.#checkRunning();
     this.readCount++;
@@ -209,7 +220,7 @@ class Decision {
 
   #requireNone(filter: Filter): void {
     const wanted = this.#alternatives(filter);
-    check(wanted.every((each) => wordsOf(each).length), "requireNone needs a filter, such as { tags: 'name:ada' }");
+    check(!wanted.some((each) => isEverything(this.scope, each)), "requireNone needs a filter, such as { tags: 'name:ada' }");
     for (const alternative of wanted) {
       const own = this.events.find((event) => matches(alternative, event));
       if (own && !this.#broken?.isRepeated) this.#broken = { type: own.type, isRepeated: this.forbidden.has(nameOf(alternative)) };
@@ -222,38 +233,36 @@ class Decision {
   /** Returns a UUID of version 5. */
   #uuid(): string {
     this.#checkRunning();
-    const name = `${this.scope.key ?? ""}\0${this.id}\0${this.#uuidCount++}`;
+    const name = `${keyName(this.scope) ?? ""}\0${this.id}\0${this.#uuidCount++}`;
     const bytes = createHash("sha1").update(UUID_NAMESPACE).update(name).digest();
     bytes[6] = (bytes[6]! & 0x0f) | 0x50;
     bytes[8] = (bytes[8]! & 0x3f) | 0x80;
     return bytes.toString("hex", 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
   }
 
-  #append(stream: string, events: OneOrMany<NewEvent>): void {
-    this.#touch(stream);
+  #append(name: string, events: OneOrMany<NewEvent>): void {
+    const stream = this.#touch(name);
     for (const event of encode(this.scope.client.types, stream, events, this.trace)) this.events.push(event);
   }
 
   async #search({ words, start }: Condition): Promise<{ maps: EventMap[]; next: number }> {
     const { client } = this.scope;
-    const key = this.#searchKey();
+    const scope = this.#searchScope();
     const pages = [];
     for (let next = start; ; ) {
-      const request = ["EREAD", "KEY", key, "FROM", next, ...words, "COUNT", limits.PAGE_EVENTS];
-      const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request, { target: key });
+      const request = ["EREAD", ...writeKey(scope), "FROM", next, ...words, "COUNT", limits.PAGE_EVENTS];
+      const page = await client.request<Page<EventMap> & { next: Record<string, number> }>(request, { target: keyName(scope) });
       pages.push(page.events);
       next = Object.values(page.next)[0]!;
       if (!page.has_more) return { maps: pages.flat(), next };
     }
   }
 
-  #searchKey(): string {
-    check(
-      this.scope.key ?? this.scope.client.isSingle,
-      "query and requireNone search one key: use a database created with --key-rule single, " +
-        "or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
-    );
-    return this.scope.key ?? "single"; // Under that rule, every name gives the same key.
+  #searchScope(): Scope {
+    const { client } = this.scope;
+    if (keyName(this.scope)) return this.scope;
+    check(client.isSingle, `query and requireNone search one tenant or key. ${USE_TENANT}`);
+    return { client, key: "single" }; // Under that rule, every name gives the same key.
   }
 
   #track<T>(result: Promise<T>): Promise<T> {
@@ -265,13 +274,14 @@ class Decision {
   #alternatives(filter: Filter): Alternative[] {
     this.#checkRunning();
     checkOptions(filter, FILTER);
-    return alternatives(this.scope.client.types, filter);
+    return alternatives(this.scope, filter);
   }
 
-  #touch(stream: string): void {
+  #touch(name: string): string {
     this.#checkRunning();
-    checkName("a stream's name", stream);
+    const stream = idOf(this.scope, name);
     this.firstStream ??= stream;
+    return stream;
   }
 
   #checkRunning(): void {

@@ -70,7 +70,11 @@ export interface EventFields {
   tags: string[];
   metadata: Record<string, unknown>;
   id: string;
+  /** The whole id of the stream, such as `@acme/order-7`, in every store. */
   stream: string;
+  tenant: string | null;
+  /** The stream's id without its tenant. */
+  localStream: string;
   version: number;
   partition: number;
   sequence: number;
@@ -106,6 +110,8 @@ export interface Receipt {
   position?: string;
   /** Whether an earlier call or attempt had stored the write. */
   repeated: boolean;
+  /** Only the store of a tenant sets it. The keys of the maps then lack that tenant. */
+  tenant?: string;
 }
 
 /** Computes a state from the `type` and `data` of a stream's events. */
@@ -128,9 +134,9 @@ export interface Loaded<S> {
 export interface Transaction<E extends AnyEvent = AnyEvent, N extends AnyEvent = E> {
   /** Returns the state of a stream, including what this transaction has appended to it. */
   load<S, M extends E = E>(model: Model<S, M>, stream: string): Promise<S>;
-  /** Returns the matching stored events of the store's key. */
+  /** Returns the matching stored events of the store's tenant or key. */
   query<T extends E["type"] = E["type"]>(filter?: Filter<E, T>): Promise<Event<OfType<E, T>>[]>;
-  /** Makes the write fail with `Conflict` if a stored event of the store's key matches, or one appended before. */
+  /** Makes the write fail with `Conflict` if a stored event of the tenant or key matches, or one appended before. */
   requireNone(filter: Filter<E>): void;
   /** Adds events to the write. */
   append(stream: string, events: OneOrMany<NewEvent<N>>): void;

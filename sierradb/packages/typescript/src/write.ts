@@ -3,12 +3,14 @@
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { check, checkName, checkOptions, isCount } from "./checks.js";
-import { keyWords, type Client, type Scope } from "./client.js";
+import { keyWords } from "./client.js";
 import { Denied, DuplicateId, Invalid } from "./errors.js";
 import type { EventTypes } from "./event-types.js";
 import { decodeMetadata, encode, FIELDS, type Encoded, type Page, type Row } from "./events.js";
 import { WRITE_ID_BYTES_MAX } from "./limits.js";
 import type { Text } from "./link.js";
+import { localName } from "./names.js";
+import { idOf, keyName, USE_TENANT, writeKey, type Scope } from "./scope.js";
 import { currentTrace } from "./tracing.js";
 import type { AppendOptions, Expect, NewEvent, OneOrMany, Receipt, Word } from "./types.js";
 
@@ -41,11 +43,12 @@ export function writeId(given?: string): string {
   return given;
 }
 
-export function write({ client, key }: Scope, request: Write): Promise<Receipt> {
+export function write(scope: Scope, request: Write): Promise<Receipt> {
+  const { client, key } = scope;
   const { id, expected, checks = [], events, timeout } = request;
   const words: Word[] = ["EWRITE", id, "STRICT", "WITHPOSITION"];
   if (client.position) words.push("AFTER", client.position);
-  words.push(...keyWords(key));
+  words.push(...writeKey(scope));
   expected?.forEach((version, stream) => words.push("CHECK", "STREAM", stream, version));
   words.push(...checks);
   for (const { stream, type, payload, metadata, tags } of events) {
@@ -58,19 +61,19 @@ export function write({ client, key }: Scope, request: Write): Promise<Receipt> 
   const isAlone = key !== undefined &&
     (events.some(({ stream }) => !expected?.has(stream)) || [...(expected?.values() ?? [])].includes("empty"));
   const options = { target: key ?? events[0]!.stream, writeId: id, timeout, use: isAlone ? ("alone" as const) : undefined };
-  return client.request<WriteReply>(words, options).then((reply) => toReceipt(client, id, reply));
+  return client.request<WriteReply>(words, options).then((reply) => toReceipt(scope, id, reply));
 }
 
 export async function append(
-  scope: Scope, stream: string, given: OneOrMany<NewEvent>, options: AppendOptions,
+  scope: Scope, name: string, given: OneOrMany<NewEvent>, options: AppendOptions,
 ): Promise<Receipt> {
   checkOptions(options, ["expect", "id"]);
-  const { client, key } = scope;
+  const stream = idOf(scope, name);
   const { expect } = options;
   const isValid = expect === undefined || expect === "empty" || expect === "exists" || isCount(expect);
   check(isValid, "expect must be a version, 'empty' or 'exists'");
   const id = writeId(options.id);
-  const events = encode(client.types, stream, given, currentTrace());
+  const events = encode(scope.client.types, stream, given, currentTrace());
   check(events.length, "the array of events is empty: append at least one");
   try {
     return await write(scope, { id, expected: expect === undefined ? undefined : new Map([[stream, expect]]), events });
@@ -78,8 +81,8 @@ export async function append(
     if (!(error instanceof DuplicateId)) throw error;
     // A repeated call usually has another trace context, which the server takes for content.
     try {
-      const reply = await find(client, key ?? stream, id);
-      if (reply && (await hasEvents(scope, stream, reply, events))) return toReceipt(client, id, reply);
+      const reply = await find(scope, id, stream);
+      if (reply && (await hasEvents(scope, stream, reply, events))) return toReceipt(scope, id, reply);
     } catch (cause) {
       if (!(cause instanceof Denied)) throw cause;
       const hint = "To ignore trace contexts, the user must be able to read the stream";
@@ -89,17 +92,19 @@ export async function append(
   }
 }
 
-export async function written(client: Client, key: string | undefined, id: string): Promise<Receipt | undefined> {
-  const reply = await find(client, key, writeId(checkName("a write id", id)));
-  return reply ? toReceipt(client, id, reply) : undefined;
+export async function written(scope: Scope, id: string, stream?: string): Promise<Receipt | undefined> {
+  const reply = await find(scope, writeId(checkName("a write id", id)), stream);
+  return reply ? toReceipt(scope, id, reply) : undefined;
 }
 
-async function find(client: Client, key: string | undefined, id: string): Promise<WriteReply | null> {
+async function find(scope: Scope, id: string, stream?: string): Promise<WriteReply | null> {
+  const key = keyName(scope) ?? stream;
   try {
-    return await client.request(["EWRITTEN", id, ...keyWords(key), "WITHPOSITION"], { target: key });
+    const words = ["EWRITTEN", id, ...(scope.tenant ? writeKey(scope) : keyWords(key)), "WITHPOSITION"];
+    return await scope.client.request(words, { target: key });
   } catch (error) {
     if (key !== undefined || !(error instanceof Invalid)) throw error;
-    const hint = "Unless the key rule is single, pass `stream` or use store.keyed(name)";
+    const hint = `Pass \`stream\`, or use the write's tenant. ${USE_TENANT}`;
     throw new Invalid(`${error.message}. ${hint}`, { code: error.code });
   }
 }
@@ -135,18 +140,20 @@ function isSame(types: EventTypes, [, type, , , , , , metadata, payload, tags]: 
   }
 }
 
-function toReceipt(client: Client, id: string, reply: WriteReply): Receipt {
+function toReceipt({ client, tenant }: Scope, id: string, reply: WriteReply): Receipt {
   // The maps have no prototype, because a stream can be named `__proto__`. This also keeps
   // V8 from creating a hidden class for each stream.
   const versions: Record<string, number> = Object.create(null);
   const sequences: Record<string, number> = Object.create(null);
   let sequence = reply.first_partition_sequence;
   for (const event of reply.events) {
-    const stream = event.stream_id.toString();
+    const stream = tenant ? localName(event.stream_id.toString()) : event.stream_id.toString();
     versions[stream] = event.stream_version;
     sequences[stream] = sequence++;
   }
   const position = reply.position?.toString();
   client.observe(position);
-  return { id, versions, sequences, partition: reply.partition_id, position, repeated: reply.repeated };
+  const receipt: Receipt = { id, versions, sequences, partition: reply.partition_id, position, repeated: reply.repeated };
+  if (tenant) receipt.tenant = tenant;
+  return receipt;
 }

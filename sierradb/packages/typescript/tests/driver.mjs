@@ -44,6 +44,7 @@ const calls = {
   },
   written: ({ id, ...options }, store) => store.written(id, options),
   erase: ({ stream, ...options }, store) => store.erase(stream, options),
+  erase_tenant: ({ name, ...options }, store) => store.eraseTenant(name, options),
   load: ({ stream, model, ...options }, store) => store.load((model === "ledger" ? ledger : account)(options), stream),
   read: ({ stream, count, pages, ...options }, store) => open(store.read(stream, options), pages, count),
   read_all: ({ count, pages, ...options }, store) => open(store.readAll(options), pages, count),
@@ -78,11 +79,12 @@ const calls = {
 };
 
 for await (const line of createInterface({ input: stdin })) {
-  const { call, key, ...given } = JSON.parse(line);
+  const { call, tenant, key, ...given } = JSON.parse(line);
   let reply;
   runs = undefined;
   try {
-    reply = { returns: await calls[call](toOptions(given), key === undefined ? store : store.keyed(key)) };
+    const own = (tenant === undefined ? [] : [tenant].flat()).reduce((outer, name) => outer.tenant(name), store);
+    reply = { returns: await calls[call](toOptions(given), key === undefined ? own : own.keyed(key)) };
   } catch (error) {
     if (!(error instanceof SierraError || error instanceof Rejected)) throw error;
     reply = { error: { ...error, kind: error.name, text: error.message } };

@@ -21,10 +21,10 @@ async function eraseEvent(stream: string, start: number): Promise<void> {
   await store.call("EERASE", (await store.read(stream, { start }).next()).value!.id);
 }
 
-test("tx.uuid follows from the key, the id and the number of the call", async () => {
+test("tx.uuid follows from the tenant, the id and the number of the call", async () => {
   let uuids: string[] = [];
-  await store.keyed("é").transact((tx) => (uuids = [tx.uuid(), tx.uuid()]), { id: "w" });
-  assert.equal(uuids[1], "35d9f295-92d4-5c55-ac7f-e61e13a75b07");
+  await store.tenant("acme").transact((tx) => (uuids = [tx.uuid(), tx.uuid()]), { id: "w" });
+  assert.equal(uuids[1], "bfd5b749-db78-5515-835e-70584ce6a229");
   assert.notEqual(uuids[0], uuids[1]);
 });
 

@@ -24,7 +24,7 @@ function outputOf(input: string, type = "module", variables = {}): string {
 }
 
 test("the bank prints its statements, and leaves no timer after close", async () => {
-  await using server = await startServer({ keyRule: "single" });
+  await using server = await startServer();
   const program = `process.argv[2] = "${server.address}";\n${readFileSync("build/examples/bank.js", "utf8")}`;
   const printed = outputOf(`${program}console.log(process.getActiveResourcesInfo().includes("Timeout"));`);
   assert.equal(printed, "account-ada 100\naccount-ada 30\naccount-bob 30\nfalse\n");
