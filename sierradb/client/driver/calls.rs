@@ -47,8 +47,14 @@ pub(super) async fn serve() {
 impl Driver {
     async fn call(&mut self, call: &Value) -> Result<Value, Failure> {
         let (stream, id) = (call["stream"].as_str(), call["id"].as_str());
+        let mut own = self.store.clone();
+        let tenants =
+            call.get("tenant").map(|it| it.as_array().cloned().unwrap_or(vec![it.clone()]));
+        for name in tenants.iter().flatten() {
+            own = Some(own.unwrap().tenant(name.as_str())?);
+        }
         let store = || {
-            let store = self.store.as_ref().unwrap();
+            let store = own.as_ref().unwrap();
             call["key"].as_str().map_or_else(|| store.clone(), |key| store.keyed(key))
         };
         let group = || self.group.as_ref().unwrap();
@@ -64,6 +70,9 @@ impl Driver {
                 self.store.insert(store).database_id().to_string().into()
             }
             "erase" => wait!(store().erase(stream.unwrap(), call["reason"].as_str()))?.into(),
+            "erase_tenant" => {
+                wait!(store().erase_tenant(text(&call["name"]), call["reason"].as_str()))?.into()
+            }
             "close" => match seconds(&call["timeout"]) {
                 Some(timeout) => wait!(store().close_within(timeout))?.into(),
                 None => wait!(store().close())?.into(),
@@ -125,7 +134,10 @@ impl Driver {
             }
             "projection" => {
                 let (filter, read_model) = (filter(call).unwrap_or_default(), ReadModel::new(call));
-                self.projection = Some(projection(&store(), filter, Arc::clone(&read_model)));
+                let view = projection(&store(), filter, Arc::clone(&read_model));
+                // This reports the mistakes for which the other packages refuse to create it.
+                wait!(view.wait(&Receipt::default(), Duration::ZERO))?;
+                self.projection = Some(view);
                 self.read_model = read_model;
                 Value::Null
             }

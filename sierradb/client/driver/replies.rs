@@ -55,6 +55,7 @@ pub(crate) fn plain(reply: sierradb_client::Value) -> Value {
 pub(crate) fn receipt(it: &Receipt) -> Value {
     json!({
         "id": it.id, "versions": it.versions, "sequences": it.sequences, "repeated": it.repeated,
+        "tenant": it.tenant,
         "partition": it.partition.map(PartitionId::get),
         "position": it.position.map(|it| it.to_string()),
     })
@@ -71,6 +72,7 @@ pub(crate) fn event(it: Event<Bank>) -> Value {
         "partition": it.partition.get(), "sequence": it.sequence, "is_erased": it.is_erased,
         "time": it.time.duration_since(UNIX_EPOCH).unwrap().as_millis(),
         "position": it.position.map(|it| it.to_string()), "delivery": it.delivery,
+        "tenant": it.tenant(), "local_stream": it.local_stream(),
         "erased_ids": it.erased_ids.iter().map(ToString::to_string).collect::<Value>(),
     })
 }

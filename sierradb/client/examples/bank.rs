@@ -1,7 +1,7 @@
 //! Transfers money between two accounts, and prints their statements. Running it again changes nothing.
 //!
 //! ```text
-//! sierradb --dir ./data --key-rule single &
+//! sierradb --dir ./data &
 //! cargo run --package sierradb-client --example bank -- 127.0.0.1:9090
 //! ```
 #![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a program of its own")]
@@ -49,7 +49,7 @@ async fn transfer(
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let store = Store::connect(std::env::args().skip(1)).await?;
+    let store = Store::connect(std::env::args().skip(1)).await?.tenant("bank")?;
     let deposit = Bank::Deposited { amount: 100 };
     store.append("account-ada", [deposit], ExpectedVersion::Any, Some("open")).await?;
 
@@ -57,7 +57,7 @@ async fn main() -> Result<(), BoxError> {
     let statements = store.group("statements", accounts).await?;
     let worker = statements.start(WorkerOptions::new(), async |event| {
         if let Some(Bank::Deposited { amount } | Bank::Withdrawn { amount }) = event.data {
-            println!("{} {amount}", event.stream);
+            println!("{} {amount}", event.local_stream());
         }
         Ok(())
     })?;

@@ -8,12 +8,11 @@ use sierradb_client::store::{
     BoxError, Error, ExpectedVersion, Filter, GroupOptions, Model, NewEvent, ReadAllOptions,
     ReadOptions, Selector, Store, WorkerOptions,
 };
-use sierradb_client::{KeyRule, testing};
+use sierradb_client::testing;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let options = testing::ServerOptions::new().key_rule(KeyRule::Single);
-    let server = testing::Server::start_with(options)?;
+    let server = testing::Server::start()?;
     let addresses = [server.address()];
     orders(&addresses).await?;
 
@@ -93,7 +92,7 @@ enum School {
 }
 
 async fn enrol(store: &Store<School>, course: u64, student: u64) -> Result<(), BoxError> {
-    let (school, tag) = (store.keyed("school"), format!("course:{course}"));
+    let (school, tag) = (store.tenant("school")?, format!("course:{course}"));
     let write = school.transact(None, async |tx| {
         let seats = tx.query(Selector::new().name("Enrolled").tag(&tag)).await?;
         if seats.iter().any(|seat| seat.data == Some(School::Enrolled { student })) {
@@ -109,7 +108,7 @@ async fn enrol(store: &Store<School>, course: u64, student: u64) -> Result<(), B
 }
 
 async fn register(store: &Store<School>, id: &str, user: u64, name: &str) -> Result<bool, Error> {
-    let (users, tag) = (store.keyed("users"), format!("name:{}", name.to_lowercase()));
+    let (users, tag) = (store.tenant("users")?, format!("name:{}", name.to_lowercase()));
     let id = format!("register/{id}");
     let write = users.transact(Some(&id), async |tx| {
         tx.require_none(Selector::new().tag(&tag))?;

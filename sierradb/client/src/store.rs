@@ -92,7 +92,7 @@ impl<E> Store<E> {
         let types = codec.event_types().map_err(|error| Error::invalid(error.to_string()))?;
         let session = Session::open(options, types).await?;
         let codec = Arc::new(ObservedCodec::new(Box::new(codec)));
-        Ok(Self { scope: KeyedSession { session, key: None }, codec })
+        Ok(Self { scope: KeyedSession::new(session), codec })
     }
 
     /// Returns the id of the database. Save it with any positions, and pass it to [`Options::database_id`].
@@ -100,13 +100,24 @@ impl<E> Store<E> {
         self.scope.session.database_id
     }
 
+    /// Returns a store that reaches only this tenant, and shares everything else. It puts `@<name>/` before the names of
+    /// streams and groups, and before the prefixes of filters.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless there is a name, it matches `[A-Za-z0-9._-]{1,64}` and the server has 0.9.0 or later, or if this store
+    /// has a key or another tenant.
+    pub fn tenant<'a>(&self, name: impl Into<Option<&'a str>>) -> Result<Self, Error> {
+        Ok(Self { scope: self.scope.of_tenant(name.into())?, codec: Arc::clone(&self.codec) })
+    }
+
     /// Returns a store that sends this key for all streams, snapshots, queries and write ids, and shares everything else.
-    /// [`read_all`](Self::read_all) and groups still cover all keys.
+    ///
+    /// It refuses [`read_all`](Self::read_all), groups and projections. All of its calls fail under the key rule `single`,
+    /// if the name begins with a tenant, or if this store comes from [`tenant`](Self::tenant).
     #[must_use]
     pub fn keyed(&self, name: &str) -> Self {
-        let mut keyed = self.clone();
-        keyed.scope.key = Some(name.into());
-        keyed
+        Self { scope: self.scope.keyed(name), codec: Arc::clone(&self.codec) }
     }
 
     /// Stores events in one stream, atomically and durably. Each event is an `E` or a [`NewEvent`].
@@ -127,6 +138,7 @@ impl<E> Store<E> {
     where
         E: PartialEq,
     {
+        let stream = &*self.scope.id_of(stream)?;
         let metadata = self.scope.session.call_metadata();
         let events = self.encode(stream, events, &metadata, |data, event| {
             self.warn_if_altered(data, event);
@@ -175,9 +187,12 @@ impl<E> Store<E> {
     ///
     /// # Errors
     ///
-    /// Fails without `stream`, which is any stream of the write, unless the store is keyed or the key rule is `single`.
+    /// Fails without `stream`, which is any stream of the write, unless the store has a tenant or a key, or the key
+    /// rule is `single`.
     pub async fn written(&self, id: &str, stream: Option<&str>) -> Result<Option<Receipt>, Error> {
-        write::find_receipt(&self.scope, id, stream).await
+        self.scope.check()?;
+        let stream = stream.map(|it| self.scope.id_of(it)).transpose()?;
+        write::find_receipt(&self.scope, id, stream.as_deref()).await
     }
 
     /// Computes the state of a stream.
@@ -187,7 +202,7 @@ impl<E> Store<E> {
     /// Fails with [`Error::Removed`] if it needs a trimmed event, or an erased one without [`Model::erased`]. Fails with
     /// [`Error::Invalid`] if an event has an unknown type or cannot be decoded.
     pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<Loaded<S>, Error> {
-        let (state, version) = model.load(self, stream).await?;
+        let (state, version) = model.load(self, &self.scope.id_of(stream)?).await?;
         Ok(Loaded { state, version: write::expected_version(version) })
     }
 
@@ -236,6 +251,15 @@ impl<E> Store<E> {
         erase::erase_stream(&self.scope, stream, reason).await
     }
 
+    /// Closes a tenant for writes, and permanently erases the content of all of its streams and snapshots.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`erase`](Self::erase), and with [`Error::Invalid`] if this store has a tenant or a key.
+    pub async fn erase_tenant(&self, name: &str, reason: Option<&str>) -> Result<(), Error> {
+        erase::erase_tenant(&self.scope, name, reason).await
+    }
+
     /// Returns the commands for erasure, retention and the cluster.
     pub fn admin(&self) -> Admin {
         Admin(self.scope.clone())
@@ -248,6 +272,7 @@ impl<E> Store<E> {
     /// Refuses commands that change the connection, such as `AUTH`, `MULTI` and `ESUB`. Fails with
     /// [`Error::OutcomeUnknown`] if no reply arrives.
     pub async fn call(&self, words: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<Value, Error> {
+        self.scope.check()?;
         let words = words.into_iter().map(|word| word.as_ref().to_vec()).collect();
         self.scope.session.call(words).await
     }

@@ -54,6 +54,11 @@ impl<E> Store<E> {
         self.inner.database_id()
     }
 
+    /// Returns a store that reaches only this tenant. See [`store::Store::tenant`].
+    pub fn tenant<'a>(&self, name: impl Into<Option<&'a str>>) -> Result<Self, Error> {
+        Ok(Self { inner: self.inner.tenant(name)?, runtime: Arc::clone(&self.runtime) })
+    }
+
     /// Returns a store that sends this key. See [`store::Store::keyed`].
     #[must_use]
     pub fn keyed(&self, name: &str) -> Self {
@@ -95,6 +100,11 @@ impl<E> Store<E> {
     /// Permanently erases a stream and its snapshots. See [`store::Store::erase`].
     pub fn erase(&self, stream: &str, reason: Option<&str>) -> Result<(), Error> {
         self.runtime.block_on(self.inner.erase(stream, reason))
+    }
+
+    /// Closes a tenant, and permanently erases its streams. See [`store::Store::erase_tenant`].
+    pub fn erase_tenant(&self, name: &str, reason: Option<&str>) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.erase_tenant(name, reason))
     }
 
     /// Finds the receipt of a write. See [`store::Store::written`].

@@ -17,13 +17,16 @@ use crate::connection::send::{ConnectionKind, SendOptions};
 
 /// The commands for erasure, retention and the cluster, which need the permission `@admin`.
 ///
-/// Erasures and trims use the key of a [keyed](super::Store::keyed) store. A call fails if the server refuses it or
-/// stays unavailable. All calls are retried, and a change may have been applied despite [`Error::Unavailable`].
+/// Erasures and trims use the [tenant](super::Store::tenant) or [key](super::Store::keyed) of their store, and a
+/// tenant's store refuses the other calls. A call fails if the server refuses it or stays unavailable.
+///
+/// All calls are retried, and a change may have been applied despite [`Error::Unavailable`].
 #[derive(Debug, Clone)]
 pub struct Admin(pub(super) KeyedSession);
 
 impl Admin {
     async fn run(&self, command: Command) -> Result<Value, Error> {
+        self.0.check_spans_tenants()?;
         let block = blocking_time(&command).unwrap_or_default();
         let options =
             SendOptions { channel: ConnectionKind::Dedicated, block, ..SendOptions::default() };
@@ -39,7 +42,11 @@ impl Admin {
     /// [`Store::erase`](super::Store::erase).
     pub async fn erase_events(&self, ids: &[Uuid], reason: Option<&str>) -> Result<Erased, Error> {
         let ids: Vec<_> = ids.iter().map(Uuid::to_string).collect();
-        erase::send(&self.0, words!["EERASE", ids], None, reason).await
+        if self.0.key_name().is_none() {
+            self.0.check_spans_tenants()?;
+        }
+        erase::send(&self.0, words!["EERASE", ids, self.0.write_key()], self.0.key_name(), reason)
+            .await
     }
 
     /// Returns a page of the events of all keys that have a tag, including trimmed ones. Start with the default cursor.
@@ -54,18 +61,21 @@ impl Admin {
 
     /// Trims the events before a version, and returns the stream's first version.
     pub async fn trim(&self, stream: &str, before: u64) -> Result<u64, Error> {
+        let stream = &*self.0.id_of(stream)?;
         let words = words!["ETRIM", stream, "BEFORE", before, self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Like `trim`, even if a consumer group has not processed the events, or conditions may need their tags.
     pub async fn force_trim(&self, stream: &str, before: u64) -> Result<u64, Error> {
+        let stream = &*self.0.id_of(stream)?;
         let words = words!["ETRIM", stream, "BEFORE", before, "FORCE", self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }
 
     /// Restores the trimmed events whose grace period has not ended, and returns the stream's first version.
     pub async fn undo_trim(&self, stream: &str) -> Result<u64, Error> {
+        let stream = &*self.0.id_of(stream)?;
         let words = words!["ETRIM", stream, "UNDO", self.0.key_arguments()];
         Ok(self.0.request(words, stream).await?.number()?)
     }

@@ -22,7 +22,8 @@ pub trait Codec<E>: Send + Sync {
     /// An error fails the write with [`Error::Invalid`], before anything is sent.
     fn encode(&self, data: &E) -> Result<(String, Vec<u8>), BoxError>;
 
-    /// Returns the data of an event, or `None` if its type is unknown. It never gets an erasure notice.
+    /// Returns the data of an event, or `None` if its type is unknown. It never gets an event of the server, such as
+    /// an erasure notice.
     ///
     /// # Errors
     ///

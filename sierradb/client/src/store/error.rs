@@ -9,7 +9,7 @@ use crate::connection::failover::{Cause, Failure, is_certificate_alert};
 use crate::connection::send::Reason;
 
 /// Continues the server's refusal of a write whose streams have different keys.
-const KEY_RULE_ADVICE: &str = ". Choose single if one write must span streams and one leader is enough, and otherwise the default. The rule is permanent: see sierradb/docs/guide/keys.md";
+const TENANT_ADVICE: &str = ". If you have no tenants, use one: call store.tenant(name)";
 
 /// An error of a [`Store`](super::Store). `message` is for people, and `code` is the server's, if it sent one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -219,7 +219,7 @@ impl Error {
             | ErrorCode::ReadErr
             | ErrorCode::WriteErr => Self::Unavailable { message, code },
             ErrorCode::InvalidArg if message.contains("have different keys, but a write") => {
-                Self::Invalid { message: message + KEY_RULE_ADVICE, code }
+                Self::Invalid { message: message + TENANT_ADVICE, code }
             }
             ErrorCode::InvalidArg
                 if message.starts_with("the position ")

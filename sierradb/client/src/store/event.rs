@@ -7,10 +7,11 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use sierradb_protocol::tenant::{is_server_stream, local_name};
 use sierradb_protocol::{PartitionId, Position, Selector, reply};
 use uuid::Uuid;
 
-use super::snapshot_format::{EVENT_NAME, STREAM_PREFIX};
+use super::snapshot_format::{EVENT_NAME, STREAM_PREFIX, split_id};
 
 pub(super) const NOTICE_TYPE: &str = "sierradb.erased";
 pub(super) const NOTICE_PREFIX: &str = "sierradb.erased.";
@@ -27,7 +28,7 @@ pub struct Event<E> {
     pub tags: Vec<String>,
     /// The event id.
     pub id: Uuid,
-    /// The name of its stream.
+    /// The whole id of its stream, such as `@acme/order-7`, in every store.
     pub stream: String,
     /// Its place in the stream, from 0.
     pub version: u64,
@@ -46,6 +47,18 @@ pub struct Event<E> {
     /// The fencing token of a consumer group. Only workers set it.
     pub delivery: Option<u64>,
     pub(super) metadata: Bytes,
+}
+
+impl<E> Event<E> {
+    /// Returns the tenant of its stream, if it has one.
+    pub fn tenant(&self) -> Option<&str> {
+        split_id(&self.stream).0.strip_prefix('@')?.strip_suffix('/')
+    }
+
+    /// Returns the id of its stream without the tenant.
+    pub fn local_stream(&self) -> &str {
+        split_id(&self.stream).1
+    }
 }
 
 /// A stored event whose data is still its payload.
@@ -75,7 +88,7 @@ impl RawEvent {
 
     pub(super) fn from_non_snapshot(stored: reply::Event) -> Option<Self> {
         let is_snapshot = stored.event_name == EVENT_NAME
-            && stored.stream_id.starts_with(STREAM_PREFIX.as_bytes());
+            && local_name(&stored.stream_id).starts_with(STREAM_PREFIX.as_bytes());
         (!is_snapshot).then(|| Self::new(stored))
     }
 }
@@ -89,8 +102,13 @@ fn erased_ids(event: &reply::Event) -> Vec<Uuid> {
 }
 
 pub(super) fn is_notice(stream: &[u8], event_type: &[u8]) -> bool {
-    // Permissions protect only the streams of notices. Any writer can use their type.
-    event_type == NOTICE_TYPE.as_bytes() && stream.starts_with(NOTICE_PREFIX.as_bytes())
+    event_type == NOTICE_TYPE.as_bytes() && is_server_event(stream, event_type)
+}
+
+/// Permissions protect only the server's streams. Any writer can use its types.
+pub(super) fn is_server_event(stream: &[u8], event_type: &[u8]) -> bool {
+    (event_type.starts_with(b"sierradb.") && is_server_stream(stream))
+        || (event_type == NOTICE_TYPE.as_bytes() && stream.starts_with(NOTICE_PREFIX.as_bytes()))
 }
 
 /// An event to append, with tags or metadata.

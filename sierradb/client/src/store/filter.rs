@@ -1,6 +1,7 @@
 //! Translates filters to the arguments of a command.
 
 use bytes::Bytes;
+use sierradb_protocol::prefix::InTenants;
 use sierradb_protocol::{Filter, Selector};
 
 use super::error::Error;
@@ -51,8 +52,11 @@ pub(super) fn names_of_alternatives(arguments: &[Bytes]) -> Vec<Vec<Bytes>> {
 pub(super) fn excludes_notices(filter: &Filter) -> bool {
     filter.alternatives.iter().any(|it| {
         let has_type = it.names.is_empty() || it.names.iter().any(|name| name == NOTICE_TYPE);
-        it.prefixes.iter().any(|prefix| prefix.starts_with(NOTICE_PREFIX.as_bytes()))
-            && !(has_type && it.tags.is_empty())
+        let is_of_notices = |prefix: &Bytes| {
+            let start = InTenants::of(prefix).map_or(&**prefix, |it| it.start);
+            start.starts_with(NOTICE_PREFIX.as_bytes())
+        };
+        it.prefixes.iter().any(is_of_notices) && !(has_type && it.tags.is_empty())
     })
 }
 

@@ -51,7 +51,8 @@ impl<E> Group<E> {
         name: &str,
         options: GroupOptions,
     ) -> Result<Self, Error> {
-        let group = Self { store: store.clone(), name: name.to_owned() };
+        store.scope.check_spans_streams()?;
+        let group = Self { store: store.clone(), name: store.scope.id_of(name)?.into() };
         let GroupOptions { filter, start, settings } = options;
         if filter.is_none() && start.is_none() && settings.0.is_empty() {
             match group.info().await {
@@ -59,18 +60,19 @@ impl<E> Group<E> {
                 info => return info.map(|_| group),
             }
         }
-        let (filter, types) = (filter.unwrap_or_default(), &store.scope.session.types);
+        let (filter, types) =
+            (store.scope.confine(&filter.unwrap_or_default())?, &store.scope.session.types);
         let start = start.unwrap_or(Start::Earliest).into_arguments()?;
         let create = |filter: &Filter| {
             let filter = filter::into_arguments(filter)?;
             Ok::<_, Error>(group.send("CREATE", (&start, &settings.0, filter)))
         };
-        let (wide, narrow) = (store.widen(&filter), types.upgrade_families.widen(&filter));
+        let (wide, narrow) = (store.translate(&filter)?, types.upgrade_families.widen(&filter));
         let mut created = create(&wide)?.await;
         if wide != narrow && is_refusal(&created, OTHER_ARGUMENTS) {
             created = create(&narrow)?.await;
             if created.is_ok() {
-                warn_of_missing_names(&store.scope.session, name);
+                warn_of_missing_names(&store.scope.session, &group.name);
             }
         }
         match created {
@@ -152,12 +154,12 @@ impl<E> Group<E> {
     /// even if the server is silent. With a timeout of zero, it checks once, for up to a second.
     pub async fn wait(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
         let Some(partition) = receipt.partition else { return Ok(()) };
-        let (started, mut current) = (Stopwatch::start(), "");
+        let (started, mut current) = (Stopwatch::start(), String::new());
         let wait = async {
-            for (stream, &sequence) in &receipt.sequences {
+            for (stream, sequence) in receipt.sequences_by_id() {
                 current = stream;
                 let left = || timeout.saturating_sub(started.elapsed());
-                while !self.is_done(partition, stream, sequence, left).await? {
+                while !self.is_done(partition, &current, sequence, left).await? {
                     if left().is_zero() {
                         return Err(Error::silent_wait());
                     }
@@ -168,7 +170,7 @@ impl<E> Group<E> {
         };
         let waited = self.store.scope.session.limit_wait(timeout, wait, || true).await;
         waited.map_err(|error| {
-            error.waiting_for(current, || {
+            error.waiting_for(&current, || {
                 format!(
                     "group {:?} has not handled the write to stream {current:?} in time: check that the server answers and the workers run, and see info() for their last error",
                     self.name
@@ -239,7 +241,8 @@ impl<E> Group<E> {
         filter: Option<Filter>,
         lanes: Option<u32>,
     ) -> Result<(), Error> {
-        let filter = filter.map(|it| filter::into_arguments(&self.store.widen(&it))).transpose()?;
+        let filter =
+            filter.map(|it| filter::into_arguments(&self.store.translate(&it)?)).transpose()?;
         let all = filter.as_ref().is_some_and(Vec::is_empty).then_some("ALL");
         let options = (lanes.map(|it| ("LANES", it)), all, filter);
         let mut attempts = 0;
@@ -304,6 +307,7 @@ impl<E> Group<E> {
             }
             return Ok(self.send("RETRY", None::<&str>).await?.number()?);
         };
+        let stream = &*self.store.scope.id_of(stream)?;
         let mut parked = self.parked().await?;
         parked.retain(|it| it.stream_id == stream);
         if start.is_some() && parked.len() > 1 {

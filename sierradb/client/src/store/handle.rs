@@ -7,7 +7,7 @@ use sierradb_protocol::Filter;
 
 use super::codec::{ObservedCodec, decode_error};
 use super::error::Error;
-use super::event::{EncodedEvent, Event, Metadata, NewEvent, RawEvent, is_notice};
+use super::event::{EncodedEvent, Event, Metadata, NewEvent, RawEvent, is_notice, is_server_event};
 use super::filter;
 use super::session::KeyedSession;
 use super::warnings::Warning;
@@ -35,7 +35,8 @@ impl<E> Store<E> {
         payload: Option<&[u8]>,
     ) -> Result<(Option<E>, Option<String>), BoxError> {
         let (codec, types) = (&self.codec, &self.scope.session.types);
-        if is_notice(stream.as_bytes(), stored.as_bytes()) {
+        if is_server_event(stream.as_bytes(), stored.as_bytes()) {
+            let payload = payload.filter(|_| is_notice(stream.as_bytes(), stored.as_bytes()));
             return Ok((payload.map_or(Ok(None), |it| codec.inner.decode_notice(it))?, None));
         }
         let data = payload.map_or(Ok(None), |it| codec.inner.decode(stored, it))?;
@@ -112,17 +113,17 @@ impl<E> Store<E> {
         }
     }
 
-    /// Adds the old and new names of its types to a filter.
-    pub(super) fn widen(&self, filter: &Filter) -> Filter {
-        let session = &self.scope.session;
+    /// Confines a filter to the store's tenant, and adds the old and new names of its types.
+    pub(super) fn translate(&self, filter: &Filter) -> Result<Filter, Error> {
+        let (session, filter) = (&self.scope.session, &self.scope.confine(filter)?);
         if filter::excludes_notices(filter)
             && session.warnings.is_first(Warning::ExcludedNotices, "")
         {
             tracing::warn!(
-                "a filter has the prefix sierradb.erased., but its names or tags exclude erasure notices: add that prefix as an alternative with Filter::or"
+                "a filter has a prefix for notices, but its names or tags exclude erasure notices: add that prefix as an alternative with Filter::or"
             );
         }
-        session.types.families().widen(filter)
+        Ok(session.types.families().widen(filter))
     }
 }
 

@@ -10,8 +10,8 @@ use super::handle::Store;
 use super::limits::{PAGE_EVENTS, SNAPSHOT_INTERVAL};
 use super::scan::scan;
 use super::session::KeyedSession;
-use super::snapshot_format::LastEvent;
-use super::snapshots::{Snapshot, Snapshots, other_scope};
+use super::snapshot_format::{LastEvent, old_snapshot_stream, snapshot_stream};
+use super::snapshots::{Snapshot, Snapshots, may_have_old_snapshots, other_scope};
 use super::warnings::Warning;
 use crate::base::error::BoxError;
 
@@ -94,8 +94,8 @@ impl<S, E> Model<S, E> {
         store: &Store<E>,
         stream: &str,
     ) -> Result<(S, Option<u64>), Error> {
-        // Only a trim justifies the search under the other key, which most loads would not need.
-        let error = match self.load_in(store, stream).await {
+        // Only a trim justifies the search in another place, which most loads would not need.
+        let error = match self.load_in(store, stream, snapshot_stream).await {
             Err(error @ Error::Removed { is_trimmed, .. })
                 if self.format.is_some() && (is_trimmed || self.erased.is_some()) =>
             {
@@ -103,21 +103,40 @@ impl<S, E> Model<S, E> {
             }
             result => return result,
         };
-        let Some(other) = other_scope(&store.scope, stream) else { return Err(error) };
         let mut store = store.clone();
-        store.scope = other;
-        match self.load_in(&store, stream).await? {
+        store.scope = match other_scope(&store.scope, stream) {
+            Some(other) => other,
+            None if may_have_old_snapshots(&store.scope, stream, &["ESCAN"]).await? => {
+                store.scope.with_key(store.scope.key.clone())
+            }
+            None => return Err(error),
+        };
+        match self.load_in(&store, stream, old_snapshot_stream).await? {
             (_, None) => Err(error), // the stream has a third key
             loaded => Ok(loaded),
         }
     }
 
-    async fn load_in(&self, store: &Store<E>, stream: &str) -> Result<(S, Option<u64>), Error> {
+    /// `saved_in` returns the stream of the snapshots.
+    async fn load_in(
+        &self,
+        store: &Store<E>,
+        stream: &str,
+        saved_in: fn(&str) -> String,
+    ) -> Result<(S, Option<u64>), Error> {
         let mut replay = Replay::new(&store.scope, stream, self);
         let snapshots = match (&self.format, self.erased) {
-            (Some(format), None) => Snapshots::read(&store.scope, stream, format.schema).await,
+            (Some(format), None) => {
+                Snapshots::read(&store.scope, stream, saved_in(stream), format.schema).await
+            }
             (Some(format), Some(_)) => {
-                Snapshots::read_after_erasures(&store.scope, stream, format.schema).await
+                Snapshots::read_after_erasures(
+                    &store.scope,
+                    stream,
+                    saved_in(stream),
+                    format.schema,
+                )
+                .await
             }
             (None, _) => Ok(None),
         };

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::error::Error;
 use super::event::{Event, RawEvent};
-use super::filter;
+use super::filter::{self, Arguments};
 use super::handle::Store;
 use super::handler::{HandlerError, HandlerFuture};
 use super::limits::{MARK_POLL_MAX, MARK_POLL_MIN, SEARCH_PAGE_EVENTS};
@@ -44,14 +44,20 @@ pub struct Projection<E> {
 #[derive(Clone)]
 struct Source {
     session: Arc<Session>,
-    filter: Filter,
+    /// The arguments of the filter, or the mistake that each call reports.
+    filter: Result<Arguments, Error>,
     read_mark: ReadMark,
 }
 
 impl<E> Projection<E> {
     pub(super) fn new(store: &Store<E>, filter: &Filter, read_mark: ReadMark) -> Self {
         let session = Arc::clone(&store.scope.session);
-        let source = Source { session, filter: store.widen(filter), read_mark };
+        let filter = store.scope.check_spans_streams().and_then(|()| store.translate(filter));
+        let source = Source {
+            session,
+            filter: filter.and_then(|it| filter::into_arguments(&it)),
+            read_mark,
+        };
         Self { store: store.clone(), source }
     }
 
@@ -79,7 +85,7 @@ impl<E> Projection<E> {
                 "a projection commits its events in one order: remove concurrency from its options",
             ));
         }
-        filter::into_arguments(&self.source.filter)?;
+        self.source.filter()?;
         let store = self.store.clone();
         let commit: Commit =
             Arc::new(move |events, old, new| Ok(Box::pin(commit(store.decode(events)?, old, new))));
@@ -96,8 +102,10 @@ impl<E> Projection<E> {
     /// Fails with [`Error::WaitTimeout`], also if `position` keeps failing. It ends within a quarter of a second after
     /// the timeout. With a timeout of zero, it checks once, for up to a second.
     pub async fn wait(&self, receipt: &Receipt, timeout: Duration) -> Result<(), Error> {
-        let Some(stream) = receipt.versions.keys().next() else { return Ok(()) };
-        self.source.wait(receipt.position, stream, timeout).await
+        let Some((stream, _)) = receipt.sequences_by_id().next() else {
+            return self.source.filter().map(drop);
+        };
+        self.source.wait(receipt.position, &stream, timeout).await
     }
 
     /// Waits until the read model includes all matching events up to this position.
@@ -132,6 +140,10 @@ impl<E> fmt::Debug for Projection<E> {
 }
 
 impl Source {
+    fn filter(&self) -> Result<&Arguments, Error> {
+        self.filter.as_ref().map_err(Error::clone)
+    }
+
     /// Waits for a position, or else for the newest matching event.
     async fn wait(
         &self,
@@ -139,6 +151,7 @@ impl Source {
         stream: &str,
         timeout: Duration,
     ) -> Result<(), Error> {
+        self.filter()?;
         let (started, stream) = (Stopwatch::start(), stream.to_owned());
         let is_reading_mark = &AtomicBool::new(false);
         let needs_server = || !is_reading_mark.load(Ordering::Relaxed);
@@ -243,10 +256,9 @@ impl Wait<'_> {
         mut cursor: String,
         order: Option<&str>,
     ) -> Result<Option<RawEvent>, Error> {
-        let (session, filter) =
-            (&self.source.session, filter::into_arguments(&self.source.filter)?);
+        let (session, filter) = (&self.source.session, self.source.filter()?);
         loop {
-            let mut words = words!["EALL", cursor, "ORDERED", "WITHPOSITION", order, &filter];
+            let mut words = words!["EALL", cursor, "ORDERED", "WITHPOSITION", order, filter];
             words.arg(("NOPAYLOAD", "COUNT", SEARCH_PAGE_EVENTS));
             let reply = session.send(words, SendOptions::waiting(self.left())).await?;
             let page = OrderedPage::read(session, &reply)?;

@@ -36,14 +36,16 @@ pub struct Reader<E> {
 
 impl<E> Reader<E> {
     pub(super) fn for_stream(store: &Store<E>, stream: &str, options: ReadOptions) -> Self {
-        Self::new(store, Source::Stream(stream.to_owned()), options.0)
+        Self::new(store, store.scope.id_of(stream).map(|it| Source::Stream(it.into())), options.0)
     }
 
     pub(super) fn for_all(store: &Store<E>, options: ReadAllOptions) -> Self {
-        Self::new(store, Source::All(store.widen(&options.filter)), options.progress)
+        let filter =
+            store.scope.check_spans_streams().and_then(|()| store.translate(&options.filter));
+        Self::new(store, filter.map(Source::All), options.progress)
     }
 
-    fn new(store: &Store<E>, source: Source, progress: ReadCursor) -> Self {
+    fn new(store: &Store<E>, source: Result<Source, Error>, progress: ReadCursor) -> Self {
         Self { store: store.clone(), pager: Pager { source, progress }, events: VecDeque::new() }
     }
 
@@ -163,7 +165,7 @@ impl ReadAllOptions {
 
 #[derive(Debug)]
 struct Pager {
-    source: Source,
+    source: Result<Source, Error>,
     progress: ReadCursor,
 }
 
@@ -186,7 +188,7 @@ impl Pager {
                     "a read cannot follow new events backward: choose one of the two",
                 ));
             }
-            let events = match &self.source {
+            let events = match self.source.as_ref().map_err(Error::clone)? {
                 Source::Stream(stream) => progress.read_stream(scope, stream).await?,
                 Source::All(filter) => progress.read_all(scope, filter).await?,
             };

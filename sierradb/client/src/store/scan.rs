@@ -4,19 +4,15 @@
 //! must see such a stream as empty, as it does if the two keys have different partitions.
 
 use sierradb_protocol::reply::{Fields, RowBatch};
-use sierradb_protocol::{EventField, FieldList, KeyRule, Value};
+use sierradb_protocol::{EventField, FieldList, Value};
 use uuid::Uuid;
 
 use super::error::Error;
 use super::session::KeyedSession;
 use crate::connection::convert::words;
 
-fn checked_key(scope: &KeyedSession) -> Option<&str> {
-    scope.key.as_deref().filter(|_| scope.session.key_rule != KeyRule::Single)
-}
-
 pub(super) fn is_other_key(scope: &KeyedSession, found: Uuid) -> bool {
-    checked_key(scope).is_some_and(|own| scope.session.key_rule.key_of(own.as_bytes()) != found)
+    scope.key.as_ref().is_some_and(|own| scope.session.key_rule.key_of(own.as_bytes()) != found)
 }
 
 /// Returns up to `count` events from the version `first` on.
@@ -27,7 +23,7 @@ pub(super) async fn scan(
     count: u64,
     fields: FieldList,
 ) -> Result<RowBatch, Error> {
-    let is_checked = checked_key(scope).is_some();
+    let is_checked = scope.key.is_some();
     let fields = if is_checked { fields.with(EventField::PartitionKey) } else { fields };
     let names: Vec<_> = fields.as_slice().iter().map(|it| it.name()).collect();
     let mut words = words!["ESCAN", stream, first, "+", scope.key_arguments()];
@@ -48,7 +44,7 @@ pub(super) async fn scan(
 
 /// Returns whether a stream that the server has found belongs to another key.
 pub(super) async fn is_hidden(scope: &KeyedSession, stream: &str) -> Result<bool, Error> {
-    if checked_key(scope).is_none() {
+    if scope.key.is_none() {
         return Ok(false);
     }
     let page = scan(scope, stream, 0, 1, FieldList::new(EventField::StreamVersion)).await?;

@@ -2,6 +2,8 @@
 //!
 //! Requests are built as words, because most command types hold a key as a UUID, which depends on the server's key rule.
 
+mod scope;
+
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,6 +25,7 @@ use crate::base::system::with_timeout;
 use crate::connection::convert::words;
 use crate::connection::router::{Layout, Target};
 use crate::connection::send::{ConnectionKind, Connections, Reason, SendOptions};
+pub(super) use scope::{KeyedSession, USE_TENANT};
 
 /// The commands that would change a connection for later requests.
 const STATEFUL_COMMANDS: [&str; 12] = [
@@ -101,6 +104,10 @@ impl Session {
             }
             Err(Error::silent_wait())
         })
+    }
+
+    pub(super) fn username(&self) -> &str {
+        self.connections.pool().username()
     }
 
     pub(super) fn check_open(&self) -> Result<(), Error> {
@@ -188,29 +195,5 @@ impl Session {
 impl fmt::Debug for Session {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.connections.fmt(formatter)
-    }
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct KeyedSession {
-    pub(super) session: Arc<Session>,
-    pub(super) key: Option<Arc<str>>,
-}
-
-impl KeyedSession {
-    pub(super) fn target<'a>(&'a self, stream: &'a str) -> Target<'a> {
-        Target::Name(self.key.as_deref().unwrap_or(stream))
-    }
-
-    pub(super) fn request<'a>(
-        &'a self,
-        words: Cmd,
-        stream: &'a str,
-    ) -> BoxFuture<'a, Result<Value, Error>> {
-        self.session.request(words, self.target(stream))
-    }
-
-    pub(super) fn key_arguments(&self) -> Option<(&str, &str)> {
-        self.key.as_deref().map(|key| ("KEY", key))
     }
 }

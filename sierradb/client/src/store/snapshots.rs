@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_protocol::limits::{POSITION_MAX, STREAM_ID_MAX_BYTES};
 use sierradb_protocol::reply::{Event, EventBatch, Fields, RowBatch};
+use sierradb_protocol::tenant::tenant_of;
 use sierradb_protocol::{EventField, ExpectedVersion, FieldList, Value};
 
 use super::error::Error;
@@ -17,7 +18,8 @@ use super::limits::SNAPSHOT_SEARCH_MAX;
 use super::scan::stream_key;
 use super::session::KeyedSession;
 use super::snapshot_format::{
-    EVENT_NAME, LastEvent, read_metadata, snapshot_metadata, snapshot_stream,
+    EVENT_NAME, LastEvent, old_snapshot_stream, read_metadata, snapshot_metadata, snapshot_stream,
+    split_id,
 };
 use super::warnings::Warning;
 use super::write::{expected_version, stream_check, write};
@@ -35,6 +37,8 @@ pub(super) struct Snapshots<'a> {
     scope: KeyedSession,
     /// The stream of the events.
     stream: &'a str,
+    /// The stream of the snapshots.
+    saved: String,
     /// The model's name for its schema.
     name: &'static str,
     /// The schema of the next snapshot.
@@ -58,15 +62,17 @@ impl<'a> Snapshots<'a> {
     pub(super) async fn read(
         scope: &'a KeyedSession,
         stream: &'a str,
+        saved: String,
         name: &'static str,
     ) -> Result<Option<Self>, Error> {
-        Self::new(scope, stream, name).find_newest().await
+        Self::new(scope, stream, saved, name).find_newest().await
     }
 
     /// Does the same for a model that accepts erased events.
     pub(super) async fn read_after_erasures(
         scope: &'a KeyedSession,
         stream: &'a str,
+        saved: String,
         name: &'static str,
     ) -> Result<Option<Self>, Error> {
         let schema = match current_schema(scope, stream, name).await {
@@ -83,12 +89,15 @@ impl<'a> Snapshots<'a> {
             schema => schema?,
         };
         let Some(schema) = schema else { return Ok(None) };
-        Self { schema, tracks_erasures: true, ..Self::new(scope, stream, name) }.find_newest().await
+        Self { schema, tracks_erasures: true, ..Self::new(scope, stream, saved, name) }
+            .find_newest()
+            .await
     }
 
-    fn new(scope: &'a KeyedSession, stream: &'a str, name: &'static str) -> Self {
-        let (scope, schema, version) = (scope.clone(), name.to_owned(), ExpectedVersion::Empty);
-        Self { scope, stream, name, schema, tracks_erasures: false, version, newest: None }
+    fn new(scope: &'a KeyedSession, stream: &'a str, saved: String, name: &'static str) -> Self {
+        let (mut scope, schema, version) = (scope.clone(), name.to_owned(), ExpectedVersion::Empty);
+        scope.key.take_if(|_| tenant_of(saved.as_bytes()).is_some());
+        Self { scope, stream, saved, name, schema, tracks_erasures: false, version, newest: None }
     }
 
     /// Returns the newest snapshot, unless an erasure has outdated it.
@@ -123,14 +132,14 @@ impl<'a> Snapshots<'a> {
             }
         };
         let event = EncodedEvent {
-            stream: snapshot_stream(self.stream),
+            stream: self.saved.clone(),
             event_type: EVENT_NAME.to_owned(),
             payload,
             metadata: snapshot_metadata(last, &self.schema).into(),
             tags: Vec::new(),
         };
         let (id, events) = (system::random_name(), [event]);
-        let check = || stream_check(&snapshot_stream(self.stream), self.version);
+        let check = || stream_check(&self.saved, self.version);
         let mut result = write(&self.scope, &id, check(), &events, Some(Duration::ZERO)).await;
         if result.as_ref().is_err_and(is_key_mismatch)
             && let Some(other) = other_scope(&self.scope, self.stream)
@@ -139,8 +148,11 @@ impl<'a> Snapshots<'a> {
         }
         match result {
             Ok(_) => {}
-            // Another load was faster, or the user may only read.
-            Err(error @ (Error::Conflict { .. } | Error::Denied { .. })) => {
+            // Another load was faster, the user may only read, or the tenant is closed.
+            Err(error)
+                if matches!(error, Error::Conflict { .. } | Error::Denied { .. })
+                    || error.to_string().contains("is closed for writes") =>
+            {
                 tracing::debug!(stream = self.stream, %error, "failed to save a snapshot")
             }
             Err(error) => tracing::warn!(stream = self.stream, %error, "failed to save a snapshot"),
@@ -148,7 +160,7 @@ impl<'a> Snapshots<'a> {
     }
 
     async fn find_newest(mut self) -> Result<Option<Self>, Error> {
-        let snapshots = snapshot_stream(self.stream);
+        let snapshots = self.saved.clone();
         if snapshots.len() > STREAM_ID_MAX_BYTES {
             return Ok(None);
         }
@@ -228,7 +240,36 @@ pub(super) fn other_scope(scope: &KeyedSession, stream: &str) -> Option<KeyedSes
     let is_default =
         |name: &str| scope.session.key_rule.is_same_key(name.as_bytes(), stream.as_bytes());
     (is_default(scope.key.as_deref().unwrap_or(stream)) && !is_default(&snapshot_stream(stream)))
-        .then(|| KeyedSession { key: scope.key.is_none().then(|| stream.into()), ..scope.clone() })
+        .then(|| scope.with_key(scope.key.is_none().then(|| stream.into())))
+}
+
+/// Returns whether to send `command` for the snapshots that 0.8.0 kept outside a stream's tenant.
+///
+/// A user who is limited to the tenant would only get a denial, which the server logs. That is worth it if the stream's
+/// key shows that it is older than tenants.
+pub(super) async fn may_have_old_snapshots(
+    scope: &KeyedSession,
+    stream: &str,
+    command: &[&str],
+) -> Result<bool, Error> {
+    let old = old_snapshot_stream(stream);
+    if tenant_of(stream.as_bytes()).is_none() || old.len() > STREAM_ID_MAX_BYTES {
+        return Ok(false);
+    }
+    if may_send(scope, command, &old).await? {
+        return Ok(true);
+    }
+    let own = scope.session.key_rule.key_of(stream.as_bytes());
+    Ok(may_send(scope, &["ESINFO"], stream).await?
+        && stream_key(scope, stream).await?.is_some_and(|it| it != own))
+}
+
+async fn may_send(scope: &KeyedSession, command: &[&str], stream: &str) -> Result<bool, Error> {
+    let words = words!["ACL", "DRYRUN", scope.session.username(), command, stream];
+    match scope.request(words, stream).await {
+        Err(Error::Denied { .. }) => Ok(true), // this address has another user
+        reply => Ok(reply?.text()? == "OK"),
+    }
 }
 
 /// Returns whether the partition has the stream under another key. Reads do find such a stream.
@@ -242,10 +283,14 @@ async fn current_schema(
     stream: &str,
     name: &str,
 ) -> Result<Option<String>, Error> {
-    let Some(key) = stream_key(scope, stream).await?.map(|it| it.to_string()) else {
+    let Some(key) = stream_key(scope, stream).await? else {
         return Ok(None);
     };
-    let words = words!["ESINFO", format!("{NOTICE_PREFIX}{key}"), "PARTITION_KEY", key];
+    let (tenant, _) = split_id(stream);
+    let is_in_tenant =
+        !tenant.is_empty() && key == scope.session.key_rule.key_of(stream.as_bytes());
+    let notices = format!("{}{NOTICE_PREFIX}{key}", if is_in_tenant { tenant } else { "" });
+    let words = words!["ESINFO", notices, "PARTITION_KEY", key.to_string()];
     let notices = scope.request(words, stream).await?;
     if notices == Value::Null {
         return Ok(Some(name.to_owned()));

@@ -2,6 +2,7 @@
 //!
 //! `decide` owns its [`Transaction`], because a closure whose future borrows an argument cannot be required to be `Send`.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sierradb_protocol::limits::CONDITIONS_MAX;
 use sierradb_protocol::reply::{self, PulledEvents, ReplyError, read_position};
+use sierradb_protocol::tenant::tenant_of;
 use sierradb_protocol::{ErrorCode, Filter, KeyRule, Selector};
 use uuid::Uuid;
 
@@ -20,7 +22,7 @@ use super::handle::Store;
 use super::limits::{CONFLICT_RETRIES_MAX, PAGE_EVENTS};
 use super::model::Model;
 use super::scan::is_hidden;
-use super::session::KeyedSession;
+use super::session::{KeyedSession, USE_TENANT};
 use super::warnings::Warning;
 use super::write::{Receipt, expected_version, find_receipt, stream_check, write, write_id};
 use crate::base::sync::{BoxFuture, lock};
@@ -50,6 +52,7 @@ impl<E> Transaction<E> {
     ///
     /// Fails like [`Store::load`].
     pub async fn load<S>(&self, model: &Model<S, E>, stream: &str) -> Result<S, Error> {
+        let stream = &*self.store.scope.id_of(stream)?;
         self.record(|it| it.record_stream(stream))?;
         let (mut state, version) =
             model.load(&self.store, stream).await.inspect_err(|error| self.record_outage(error))?;
@@ -68,9 +71,9 @@ impl<E> Transaction<E> {
     ///
     /// # Errors
     ///
-    /// Fails unless the store is [keyed](Store::keyed) or the key rule is `single`.
+    /// Fails unless the store has a [tenant](Store::tenant) or a [key](Store::keyed), or the key rule is `single`.
     pub async fn query(&self, filter: impl Into<Filter>) -> Result<Vec<Event<E>>, Error> {
-        let filter = self.store.widen(&filter.into());
+        let filter = self.store.translate(&filter.into())?;
         let (conditions, arguments) =
             (filter::to_conditions(&filter)?, filter::into_arguments(&filter)?);
         if let Some(event_type) = self.record(|it| it.own_match(&filter.alternatives))?
@@ -99,20 +102,20 @@ impl<E> Transaction<E> {
     ///
     /// Fails if the filter matches everything, or has more than selectors.
     pub fn require_none(&self, filter: impl Into<Filter>) -> Result<(), Error> {
-        let filter = self.store.widen(&filter.into());
+        let filter = self.store.translate(&filter.into())?;
         let conditions = filter::to_conditions(&filter)?;
-        if conditions.iter().any(Vec::is_empty) {
+        if conditions == filter::to_conditions(&self.store.scope.confine(&Filter::default())?)? {
             return Err(Error::invalid("require_none needs a filter, such as a tag"));
         }
         self.record(|it| it.record_forbidden(&filter.alternatives, conditions))
     }
 
-    /// Returns an id that follows from the key, the write id, and the number of earlier calls in this run of `decide`.
+    /// Returns an id that follows from the tenant or key, the write id, and the number of earlier calls in this run.
     ///
     /// Use it instead of a random id in the name of a new stream. A repeated request then names the same stream, and so
     /// finds its first write under any key rule.
     pub fn uuid(&self) -> Uuid {
-        let key = self.store.scope.key.as_deref().unwrap_or_default();
+        let key = self.store.scope.key_name().unwrap_or_default();
         let number = self.uuid_count.fetch_add(1, Ordering::Relaxed);
         Uuid::new_v5(&UUID_NAMESPACE, format!("{key}\0{}\0{number}", self.id).as_bytes())
     }
@@ -127,6 +130,7 @@ impl<E> Transaction<E> {
         stream: &str,
         events: impl IntoIterator<Item: Into<NewEvent<E>>>,
     ) -> Result<(), Error> {
+        let stream = &*self.store.scope.id_of(stream)?;
         self.record(|it| it.record_stream(stream))?;
         let events = self.store.encode(stream, events, &self.metadata, |_, _| {})?;
         self.record(|it| it.events.extend(events))
@@ -305,6 +309,7 @@ pub(crate) enum Outcome {
 
 impl<'a> TransactCall<'a> {
     pub(crate) fn new(scope: &'a KeyedSession, id: Option<&str>) -> Result<Self, Error> {
+        scope.check()?;
         scope.session.check_open()?;
         Ok(Self {
             scope,
@@ -358,9 +363,13 @@ impl<'a> TransactCall<'a> {
     async fn commit(&mut self, decision: &Decision) -> Result<Outcome, Error> {
         let (scope, forbids) = (self.scope, !decision.forbidden.is_empty());
         if forbids {
-            key_for_search(scope)?;
+            scope_for_search(scope)?;
         }
-        match write(scope, &self.id, decision.checks()?, &decision.events, None).await {
+        // A query's condition means nothing under another key than that of its search.
+        let needs_key = !decision.queries.is_empty()
+            && decision.events.first().is_some_and(|it| tenant_of(it.stream.as_bytes()).is_some());
+        let writer = if needs_key { scope_for_search(scope)? } else { Cow::Borrowed(scope) };
+        match write(&writer, &self.id, decision.checks()?, &decision.events, None).await {
             Err(error @ Error::DuplicateId { .. }) => {
                 let receipt = find_receipt(scope, &self.id, self.stream.as_deref()).await?;
                 receipt.map(Outcome::Stored).ok_or(error)
@@ -384,7 +393,8 @@ impl<'a> TransactCall<'a> {
             // The decision named no stream or an invalid one, so there is no key to search. It must still report its own
             // error.
             Err(error)
-                if self.scope.key.is_none() && error.code() == Some(ErrorCode::InvalidArg) =>
+                if self.scope.key_name().is_none()
+                    && error.code() == Some(ErrorCode::InvalidArg) =>
             {
                 Ok(None)
             }
@@ -408,10 +418,11 @@ async fn search(
     filter: &Arguments,
     mut next: u64,
 ) -> Result<(Vec<reply::Event>, u64), Error> {
-    let (key, mut events) = (key_for_search(scope)?, Vec::new());
+    let (scope, mut events) = (scope_for_search(scope)?, Vec::new());
     loop {
-        let words = words!["EREAD", "KEY", key, "FROM", next, filter, "COUNT", PAGE_EVENTS];
-        let page = PulledEvents::read(&scope.request(words, key).await?)?;
+        let words = words!["EREAD", scope.write_key(), "FROM", next, filter, "COUNT", PAGE_EVENTS];
+        let page =
+            PulledEvents::read(&scope.request(words, scope.key_name().unwrap_or_default()).await?)?;
         events.extend(page.events);
         next = page.next.first().ok_or(ReplyError::Missing { name: "next" })?.1;
         if !page.has_more {
@@ -420,12 +431,14 @@ async fn search(
     }
 }
 
-fn key_for_search(scope: &KeyedSession) -> Result<&str, Error> {
-    if scope.key.is_none() && scope.session.key_rule != KeyRule::Single {
-        return Err(Error::invalid(
-            "query and require_none search one key: use a database created with --key-rule single, or store.keyed(name) for new streams. Existing streams keep their key, and load as empty under another one",
-        ));
+fn scope_for_search(scope: &KeyedSession) -> Result<Cow<'_, KeyedSession>, Error> {
+    if scope.key_name().is_some() {
+        return Ok(Cow::Borrowed(scope));
+    }
+    if scope.session.key_rule != KeyRule::Single {
+        let problem = "query and require_none search one tenant or key";
+        return Err(Error::invalid(format!("{problem}. {USE_TENANT}")));
     }
     // Under that rule, every name gives the same key.
-    Ok(scope.key.as_deref().unwrap_or("single"))
+    Ok(Cow::Owned(scope.with_key(Some("single".into()))))
 }

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use sierradb_protocol::limits::WRITE_ID_MAX_BYTES;
 use sierradb_protocol::reply::{EventBatch, Written};
-use sierradb_protocol::{ExpectedVersion, PartitionId, Position, Value};
+use sierradb_protocol::{ExpectedVersion, PartitionId, Position, Tenant, Value};
 
 use super::error::Error;
 use super::event::{EncodedEvent, Metadata, RawEvent};
 use super::filter::Arguments;
 use super::limits::SHARED_WRITE_MAX_BYTES;
-use super::session::KeyedSession;
+use super::session::{KeyedSession, USE_TENANT};
+use super::snapshot_format::split_id;
 use crate::base::system;
 use crate::connection::convert::words;
 use crate::connection::router::Target;
@@ -33,6 +34,15 @@ pub struct Receipt {
     pub position: Option<Position>,
     /// Whether an earlier call or attempt had stored the write.
     pub repeated: bool,
+    /// Only the store of a tenant sets it. The keys of the maps then lack that tenant.
+    pub tenant: Option<String>,
+}
+
+impl Receipt {
+    pub(super) fn sequences_by_id(&self) -> impl Iterator<Item = (String, u64)> {
+        let prefix = self.tenant.as_ref().map(|it| format!("@{it}/")).unwrap_or_default();
+        self.sequences.iter().map(move |(name, sequence)| (format!("{prefix}{name}"), *sequence))
+    }
 }
 
 /// Tells whether two payloads, each with its type, have equal data. For example, a hash map has no fixed order.
@@ -64,7 +74,7 @@ pub(super) async fn write(
 ) -> Result<Receipt, Error> {
     let after = scope.session.position().map(|it| ("AFTER", it.to_string()));
     let mut words =
-        words!["EWRITE", id, "STRICT", "WITHPOSITION", after, scope.key_arguments(), checks];
+        words!["EWRITE", id, "STRICT", "WITHPOSITION", after, scope.write_key(), checks];
     let mut bytes = 0;
     for EncodedEvent { stream, event_type, payload, metadata, tags } in events {
         words.arg(("EVENT", stream, event_type, "PAYLOAD", payload));
@@ -126,12 +136,12 @@ async fn find_write(
     id: &str,
     stream: Option<&str>,
 ) -> Result<Option<Value>, Error> {
-    let key = scope.key_arguments().or(stream.map(|it| ("KEY", it)));
-    let target = key.map_or(Target::Database, |(_, name)| Target::Name(name));
-    match scope.session.request(words!["EWRITTEN", id, key, "WITHPOSITION"], target).await {
+    let key = scope.write_key().or_else(|| stream.map(|it| ("KEY", it.to_owned())));
+    let target = scope.key_name().or(stream).map_or(Target::Database, Target::Name);
+    match scope.session.request(words!["EWRITTEN", id, &key, "WITHPOSITION"], target).await {
         Ok(Value::Null) => Ok(None),
         Err(Error::Invalid { message, code }) if key.is_none() => Err(Error::Invalid {
-            message: message + "; pass a stream, or use store.keyed(name)",
+            message: format!("{message}; pass a stream, or use the write's tenant. {USE_TENANT}"),
             code,
         }),
         reply => reply.map(Some),
@@ -193,10 +203,13 @@ fn parse_receipt(scope: &KeyedSession, id: &str, reply: &Value) -> Result<Receip
     let position = written.position;
     scope.session.observe_position(position);
     let (mut versions, mut sequences) = (BTreeMap::new(), BTreeMap::new());
+    let tenant = scope.prefix().and_then(|it| Tenant::of(it.as_bytes())).map(|it| it.to_string());
     for (event, sequence) in written.events.iter().zip(written.first_partition_sequence..) {
-        versions.insert(event.stream_id.as_str().to_owned(), event.stream_version);
-        sequences.insert(event.stream_id.as_str().to_owned(), sequence);
+        let id = event.stream_id.as_str();
+        let name = if tenant.is_some() { split_id(id).1 } else { id };
+        versions.insert(name.to_owned(), event.stream_version);
+        sequences.insert(name.to_owned(), sequence);
     }
     let (partition, repeated) = (Some(written.partition_id), written.repeated);
-    Ok(Receipt { id: id.to_owned(), versions, sequences, partition, position, repeated })
+    Ok(Receipt { id: id.to_owned(), versions, sequences, partition, position, repeated, tenant })
 }

@@ -12,7 +12,6 @@ use crate::connection::convert::words;
 use crate::connection::router::Target;
 use crate::store::error::Error;
 use crate::store::event::RawEvent;
-use crate::store::filter;
 use crate::store::handler::{HandlerError, HandlerFuture, WorkerContext, failure_delay};
 use crate::store::limits::{MARK_INTERVAL, PAGE_EVENTS, UNSAVED_MARKS_MAX, WORKER_BLOCK_TIME};
 use crate::store::read::OrderedPage;
@@ -145,7 +144,7 @@ impl Projector {
 
     async fn read(&mut self) -> Result<OrderedPage, Error> {
         let mut words = words!["EALL", &self.cursor, "ORDERED", "WITHPOSITION", "WHOLE"];
-        words.arg((filter::into_arguments(&self.source.filter)?, "COUNT", PAGE_EVENTS));
+        words.arg((self.source.filter()?, "COUNT", PAGE_EVENTS));
         words.arg(("BLOCK", milliseconds(WORKER_BLOCK_TIME)));
         let session = &self.context.session;
         let reply = self.context.send(words, Target::Database, WORKER_BLOCK_TIME).await?;
