@@ -163,8 +163,9 @@ impl Proxy {
             "ignore_request" => Action::IgnoreRequest,
             "drop_reply" => Action::DropReply,
             "old_version" => {
-                let [old, new] = [env!("CARGO_PKG_VERSION"), "0.6.0"]
-                    .map(|it| format!("${}\r\n{it}\r\n", it.len()));
+                let [old, new] =
+                    [env!("CARGO_PKG_VERSION"), step["text"].as_str().unwrap_or("0.6.0")]
+                        .map(|it| format!("${}\r\n{it}\r\n", it.len()));
                 Action::EditReply { old, new }
             }
             "edit_reply" => Action::EditReply { old: text("old"), new: text("text") },
