@@ -32,9 +32,9 @@ nav:
   - Getting started: index.md
   - Guides:
       - Concepts: guide/concepts.md
-      - Keys and key rules: guide/keys.md
       - Clients: guide/clients.md
       - Event sourcing: guide/event-sourcing.md
+      - Tenants: guide/tenants.md
       - Projections: guide/projections.md
       - Changing events: guide/changing-events.md
       - Finding events: guide/finding-events.md
@@ -78,6 +78,7 @@ nav:
       - Subscriptions and channels: reference/subscriptions.md
       - Consumer groups: reference/groups.md
       - Erasure and retention: reference/removal.md
+      - Keys and key rules: reference/keys.md
       - Connections: reference/connections.md
       - Users and permissions: reference/acl.md
       - Server and cluster: reference/server.md
