@@ -417,7 +417,8 @@ impl RunSpec {
             events: 1,
             is_crowded: false,
             has_single_key: self.has_single_key(),
-            has_tenants: self.settings.has_tenants,
+            // Until an upgraded cluster has enabled its flags, such ids get the keys that 0.8.0 gives them.
+            has_tenants: self.settings.has_tenants && self.settings.is_new_database,
         }
     }
 

@@ -4,6 +4,7 @@ use sierradb_io::Prng;
 use sierradb_protocol::id::{
     default_partition_key, uuid_to_partition_hash, uuid_v7_with_partition_hash_from,
 };
+use sierradb_protocol::tenant::Tenant;
 use sierradb_protocol::{KeyRule, PartitionId};
 use uuid::Uuid;
 
@@ -20,6 +21,14 @@ pub struct KeyStreams {
     pub partition: u16,
     /// Stream ids.
     pub streams: Vec<String>,
+}
+
+impl KeyStreams {
+    /// Returns an id that ends with `name` and can have this key.
+    pub fn id_for(&self, name: &str) -> String {
+        let tenant = self.streams.first().and_then(|it| Tenant::of(it.as_bytes()));
+        tenant.map_or_else(String::new, |it| it.prefix()) + name
+    }
 }
 
 /// The partition keys and streams that a run writes to.

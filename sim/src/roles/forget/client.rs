@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use sierradb_io::Prng;
+use sierradb_protocol::tenant::is_tenant_key;
 use sierradb_protocol::{ErrorCode, Value};
 use uuid::Uuid;
 
@@ -65,7 +66,9 @@ impl<'a> RoleState<'a> {
             streams.extend((0..2).map(|number| {
                 let (home, name) =
                     (env.ctx.world.keyspace.key_at(number), format!("{stem}{number}"));
-                let key = Uuid::from_u128(home.key.as_u128() ^ (0x100 << number));
+                // A stream outside tenants cannot have a key that begins like a tenant's.
+                let first_bit = u128::from(is_tenant_key(home.key)) << 127;
+                let key = Uuid::from_u128(home.key.as_u128() ^ (0x100 << number) ^ first_bit);
                 Stream { id: name.clone().into(), name, key, partition: home.partition }
             }));
         }

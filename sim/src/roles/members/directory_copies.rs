@@ -190,9 +190,10 @@ pub(super) async fn test_divergence(
 /// Appends three events without recording them in the model. The second and third appends ensure that the log on disk
 /// records the first event as committed.
 async fn append_unrecorded(operator: &Operator<'_>, machine: usize, key: u32) -> CheckResult {
-    let (key, began_ms) = (operator.env.ctx.world.keyspace.key_at(key).key, now_ms());
+    let (home, began_ms) = (operator.env.ctx.world.keyspace.key_at(key), now_ms());
+    let (stream, key) = (home.id_for("forked"), home.key);
     for id in (FORKED_ID..).take(3).map(Uuid::from_u128) {
-        let line = format!("EAPPEND forked Forked EVENT_ID {id} PARTITION_KEY {key}");
+        let line = format!("EAPPEND {stream} Forked EVENT_ID {id} PARTITION_KEY {key}");
         while !matches!(operator.request(machine, &line).await, Some(Value::Map(_))) {
             operator.wait_before_retry(began_ms, &line).await?;
         }
@@ -213,7 +214,7 @@ async fn wait_for_leaders(operator: &Operator<'_>, machine: usize) -> CheckResul
 async fn require_fork_hidden(operator: &Operator<'_>, machine: usize, key: u32) -> CheckResult {
     let home = operator.env.ctx.world.keyspace.key_at(key);
     let lines = [
-        format!("EREAD STREAMS forked PARTITION_KEY {} FROM 0", home.key),
+        format!("EREAD STREAMS {} PARTITION_KEY {} FROM 0", home.id_for("forked"), home.key),
         format!("EGET {}", Uuid::from_u128(FORKED_ID)),
         format!("EPSCAN {} + - COUNT 5", home.partition),
     ];
