@@ -20,7 +20,7 @@ pub(crate) const MATCHER_WIDTH: usize = u64::BITS as usize;
 pub(crate) struct Matcher {
     names: PatternTable,
     prefixes: PatternTable,
-    /// What follows `@*/` in the prefixes that match in every tenant.
+    /// The text after `@*/` in each prefix that matches in every tenant.
     local_prefixes: PatternTable,
     tags: PatternTable,
     /// The number of different tags of each selector.
